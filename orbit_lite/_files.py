@@ -124,7 +124,7 @@ def keeping_owner(folder: Path) -> Iterator[None]:
 
 
 def put_in_place(draft: Path, path: Path) -> None:
-    """Make a closed file durable, and then give it the name `path`, durably. Raises OSError."""
+    """Sync the closed file `draft` to disk, rename it to `path`, and sync the directory. Raises OSError."""
     with draft.open("r+b") as file:
         sync_whole(file.fileno())
     replace(draft, path)

@@ -34,7 +34,10 @@ async def ask(node: Remote, question: Callable[[Clients], Awaitable[_T]]) -> _T:
 
 
 async def ask_leader(node: Remote, question: Callable[[Clients], Awaitable[_T]]) -> _T:
-    """Call `question` with the clients of the cluster's leader, or with those of `node` if there is no leader."""
+    """Connect to the cluster's leader, call `question` with the gRPC clients for that node, and return its result.
+
+    `node` is asked who the leader is. If there is no leader, `question` gets the clients for `node` itself.
+    """
     async with node.connect() as channel:
         report = await RaftAdminClient(channel).status()
         if report.leader in (None, report.node_id):

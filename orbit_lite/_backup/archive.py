@@ -293,7 +293,10 @@ class ArchiveWriter(Archive):
     """
 
     def __init__(self, folder: Path) -> None:
-        """Open an archive, and drop what follows its last intact batch. Raises as `Archive` does."""
+        """Open the folder of a continuous backup for writing. Raises the same errors as the constructor of `Archive`.
+
+        Any data after the last intact batch of log entries is deleted.
+        """
         super().__init__(folder)
         self.tip: Batch | None = None
         self._first = self._size = 0  # of the newest segment

@@ -45,7 +45,9 @@ class _Backup(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class LogFeedService(lite.LogFeedBase):
-    """Sends committed log entries to continuous backups. It takes them from memory, so it causes no disk reads.
+    """The gRPC service from which continuous backups fetch the committed entries of the Raft log.
+
+    The entries are served from memory, so a backup causes no disk reads.
 
     Args:
         allow_remote: Whether callers on other hosts may read the log, as for `RaftAdminService`.
@@ -64,7 +66,10 @@ class LogFeedService(lite.LogFeedBase):
         self._backups: dict[str, _Backup] = {}
 
     def samples(self) -> Iterator[Sample]:
-        """Yield a metric for each backup that has called since the node started."""
+        """Yield a metric for each continuous backup: the latest time to which it can restore the cluster.
+
+        Only backups that have polled this node since its start are included.
+        """
         for name, backup in self._backups.items():
             yield Sample("orbit_backup_complete_timestamp_seconds", backup.complete, {"folder": name})
 

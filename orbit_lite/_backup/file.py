@@ -259,9 +259,12 @@ def needed_states(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str
 
 
 def read_backup(file: str | os.PathLike[str]) -> BackupReport:
-    """Check every byte of a backup, and describe it.
+    """Check every byte of a backup file, and return a description of its content.
 
-    Raises StoreCorrupt, StoreFailed; ConfigurationError for a newer format.
+    Raises:
+        StoreCorrupt: The backup is damaged.
+        StoreFailed: The file cannot be read.
+        ConfigurationError: The backup has a newer format.
     """
     with Backup(Path(file)) as backup:
         return backup.report
@@ -407,7 +410,9 @@ class Header:
 
 
 def read_header(name: object, source: IO[bytes]) -> Header:
-    """Read and parse the header of a backup file. Call it within `as_damage`.
+    """Read and parse the header of a backup file.
+
+    Call this inside `with as_damage(name)`, which converts the parsing errors of a damaged header to StoreCorrupt.
 
     Args:
         name: What error messages call the backup.
@@ -437,7 +442,10 @@ def _read_format(name: object, source: IO[bytes]) -> int:
 
 @contextmanager
 def as_damage(name: object) -> Iterator[None]:
-    """Convert the errors of parsing a backup within the block to a StoreCorrupt that begins with `name`."""
+    """Convert any parsing error within the `with` block to StoreCorrupt, since it means that the backup is damaged.
+
+    The error's message begins with `name`, which identifies the backup.
+    """
     try:
         yield
     except (ParseError, SerializationError) as error:
@@ -551,7 +559,10 @@ def is_backup(path: Path) -> bool:
 
 
 def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
-    """Return the cluster's keys that a backup file has just before position `end`, or "" if it has none."""
+    """Return the keys of the cluster's CA from a backup file, as text, or "" if the file has none.
+
+    The keys are an optional section of the file. If present, that section ends at the offset `end`.
+    """
     if (at := end - len(_KEYS) - _LENGTH.size) < begin:
         return ""
     source.seek(at)

@@ -97,9 +97,10 @@ class Follower:
         self._restorable_ms = unix_ms()
 
     async def run(self) -> NoReturn:
-        """Follow the cluster until cancelled.
+        """Keep copying the cluster's new log entries into the backup's folder, until this coroutine is cancelled.
 
-        Raises OrbitError if it cannot begin, cannot write entries, or is refused. Other failures are warnings.
+        Raises OrbitError if the backup cannot start, if it cannot write the entries, or if the cluster denies it
+        access. Other failures only cause a warning to the operator.
         """
         with as_io_error(self.folder, "Mend that, and start the backup again"):
             if not (known := is_archive(self.folder)) and self.folder.exists() and _has_others(self.folder):
@@ -150,13 +151,16 @@ class Follower:
         raise AssertionError("the tasks end only by an error")
 
     def _warn(self, subject: str, text: str) -> None:
-        """Warn about a problem, unless a warning with this subject is still unresolved."""
+        """Show the operator the warning `text`, unless the operator has already been warned of the same problem.
+
+        `subject` is a short name that identifies the problem. After `_is_over(subject)`, the warning is shown again.
+        """
         if subject not in self._problems:
             self._problems.add(subject)
             self.tell(text, True)
 
     def _is_over(self, subject: str) -> bool:
-        """Mark the problem with this subject as resolved. Return whether there was such a problem."""
+        """Note that the problem with the short name `subject` has ended. Return whether `_warn` had reported it."""
         was_known = subject in self._problems
         self._problems.discard(subject)
         return was_known

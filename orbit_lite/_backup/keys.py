@@ -66,7 +66,12 @@ class Keys:
         return cls(authority, file.roots, file.identity.cluster)
 
     def dump(self, passphrase: str | None) -> str:
-        """Encode the keys as JSON, protected by the passphrase if there is one. Blocks; raises the errors of `sign`."""
+        """Encode the keys as JSON. With a passphrase, the private key is encrypted. This blocks.
+
+        Raises:
+            ConfigurationError: This machine has no program or package that can encrypt the key.
+            IoError: The `openssl` program has failed.
+        """
         authority = self.authority
         document: dict[str, object] = {
             "format": _FORMAT,
@@ -88,10 +93,10 @@ class Keys:
         """Decode the keys that `dump` has encoded. This blocks.
 
         Args:
-            passphrase: Called for the passphrase, if the keys have one.
+            passphrase: Returns the passphrase. It is called only if the keys are protected by one.
 
         Raises:
-            ConfigurationError: The text is damaged or newer, or the passphrase is wrong.
+            ConfigurationError: The text is damaged or has a newer format, or the passphrase is wrong.
         """
         try:
             document: Any = parse_json(text)
@@ -163,9 +168,10 @@ class KeySources:
     """The operator's options that tell a restore where to find the keys of the cluster's CA.
 
     Attributes:
-        named: The path that the operator has given, if any: a file of keys, a later backup, or a voter's data_dir.
+        named: The path at which the operator says that the keys are, if any. It is a file of keys, a backup that was
+            taken later, or the data directory of a Raft voter.
         without_keys: Whether to restore without keys.
-        passphrase: Called if a passphrase is needed. It may raise NoPassphrase.
+        passphrase: Returns the passphrase of the keys, and is called only if they have one. It may raise NoPassphrase.
         warn: Called with a message if the certificate revocations cannot be read from `named`.
     """
 

@@ -59,11 +59,11 @@ class RestoresMachine:
         return b""
 
     def snapshot(self) -> bytes:
-        """Return the whole state."""
+        """Encode the machine's state for a Raft snapshot: the cluster's former ids, and whether it is paused."""
         return json.dumps({"format": _FORMAT, "former_ids": self.former_ids, "is_paused": self.is_paused}).encode()
 
     def restore(self, data: bytes) -> None:
-        """Replace the whole state. Raises ParseError for a snapshot of a newer format."""
+        """Replace the machine's state with the result of `snapshot`. Raises ParseError if that has a newer format."""
         document: Any = parse_json(data)
         check_format("the snapshot of the restores", document["format"], _FORMAT, ParseError)
         self.former_ids, self.is_paused = document["former_ids"], document["is_paused"]

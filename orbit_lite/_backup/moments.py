@@ -32,12 +32,12 @@ class Moment:
     warnings: Sequence[str] = ()
 
     def newest(self) -> tuple[Backup | None, list[SecurityRecord]]:
-        """Return the archive's newest intact full backup, and what the archive knows of the cluster's certificates.
+        """Return the newest intact full backup in a continuous backup, and its data on the cluster's certificates.
 
         The second value is a list of two `SecurityRecord`s, each with the cluster's CAs and certificates at one time.
-        The first is from the time of that full backup, and the second from the archive's last log entry.
+        One record is as of that full backup, and the next is as of the continuous backup's last log entry.
 
-        If this moment comes from a single backup file instead of an archive, return None and an empty list.
+        If this object was opened from a single backup file instead, return None and an empty list.
         """
         if self.archive is None:
             return None, []

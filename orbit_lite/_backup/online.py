@@ -101,9 +101,10 @@ def _snapshot_parts(store: LogStore, meta: SnapshotMeta | None) -> Iterator[byte
 
 
 def _gather(parts: Iterator[bytes]) -> bytes:
-    """Join the next parts into a larger piece, so that small parts need no thread and message each.
+    """Take the next byte strings of a backup from `parts`, and join them into one larger piece.
 
-    Return empty bytes after the last part.
+    Otherwise each small byte string would cost its own call to a thread, and its own gRPC message. Return empty bytes
+    once `parts` is exhausted.
     """
     data = bytearray()
     for part in parts:

@@ -62,10 +62,15 @@ class Past:
 
     @classmethod
     def of_node(cls, data_dir: Path) -> Past:
-        """Read the cluster's certificates and earlier restores from the Raft store of a stopped node.
+        """Read the cluster's certificates, and the history of its restores, from the Raft store of a stopped node.
 
-        All log entries count, even those that may be uncommitted. Raises the same errors as `describe` in
-        `storage/_inspection.py`.
+        All log entries are read, even those that may be uncommitted.
+
+        Raises:
+            StoreLocked: A node has the store open.
+            StoreCorrupt: The store is damaged.
+            StoreFailed: The store cannot be read.
+            ConfigurationError: There is no store.
         """
         with reading(raft_directory(data_dir)) as (stored, parts):
             covered = 0 if stored.snapshot is None else stored.snapshot.index

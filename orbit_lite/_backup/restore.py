@@ -45,14 +45,14 @@ from orbit_lite.storage.recovery import recover_store
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """The settings with which a new cluster starts after a restore from a backup, or after a recovery from one node.
+    """The initial settings of a new cluster that is restored from a backup, or recovered from one surviving node.
 
     Attributes:
         commands: The new cluster's first log entries.
         has_authority: Whether the old cluster had its own CA.
         has_keys: Whether the new cluster begins with the private key of a CA.
         has_other_keys: Whether that key belongs to a CA that the restored log does not mention.
-        is_paused: Whether scheduled calls and runs are paused at the start.
+        is_paused: Whether scheduled calls and workflow runs are paused at the start.
         revoked: The names of the clients and operators that have a revoked certificate.
     """
 
@@ -105,9 +105,12 @@ class Destination:
         _remove([*self._new_files, *(file for folder in made for file in folder.glob("*"))], self._new_folders)
 
     def take_records(self, index: int, pieces: Iterator[bytes]) -> None:
-        """Write the file of the actors' records from `pieces`, its state as of log entry `index`. Raises OrbitError.
+        """Write the file of the actors' records into the data directory. Raises OrbitError.
 
-        A backup that is read from a pipe has this file written early. A second call then only consumes `pieces`.
+        `pieces` yields the file's content, which reflects the log up to the entry `index`.
+
+        If the backup comes from a pipe, this method is called twice: while the pipe is read, and during the restore
+        itself. The second call only reads `pieces` to the end, and writes nothing.
         """
         if self._has_records:
             for _ in pieces:
@@ -125,7 +128,8 @@ def open_pipe(
 ) -> Backup:
     """Read a backup from a pipe, and open it for `restore`.
 
-    The actors' records go straight to the destination. Everything else is copied to the file `spool`.
+    The actors' records are written straight into the data directory that `destination_of` returns. The rest of the
+    backup is copied to the file `spool`.
     """
 
     def divert(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:
@@ -149,8 +153,8 @@ def restore(
 ) -> Beginning:
     """Fill a data directory from a backup, for the first node of a new cluster.
 
-    A continuous backup may be restored to an earlier time. Even then, the new cluster gets the newest keys and
-    certificate revocations that the backup has.
+    An operator may restore a continuous backup to a time before its end. Even then, the new cluster gets the newest CA
+    keys and certificate revocations that the backup has.
 
     Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
 
@@ -209,9 +213,10 @@ def recover(
     is_paused: bool,
     confirm: Callable[[RecoveryReport], bool],
 ) -> tuple[RecoveryReport, Beginning]:
-    """Turn a surviving node's data directory into a new cluster of that node alone, if `confirm` accepts the plan.
+    """Turn the data directory of a surviving node into that of a new cluster, whose only member is this node.
 
-    Raises as `recover_unsafe` does.
+    `confirm` is first called with the report of a dry run. If it returns False, nothing is changed. This raises the
+    same errors as `recover_unsafe`.
     """
     store = raft_directory(data_dir)
     found = describe(store)
@@ -306,9 +311,9 @@ def _plan(
 
 
 def check_keys(past: Past, keys: Keys) -> None:
-    """Raise ConfigurationError if the backed-up cluster does not trust the CA of these keys.
+    """Raise ConfigurationError if `keys` belong to a CA that the backed-up cluster does not trust.
 
-    A restore would refuse such keys.
+    A restore makes the same check, so this shows in advance whether the keys can be used with the backup.
     """
     if past.certificates.newest:
         with_keys(_with_authorities(Origin(cluster_id="", founding=""), [past.certificates]), keys)

@@ -71,9 +71,9 @@ class KeyPlace:
 
 @contextmanager
 def backup_file(path: Path) -> Iterator[IO[bytes]]:
-    """Open a draft file that is renamed to `path` once it is whole. Raises IoError.
+    """Open a temporary file for a backup, and rename it to `path` when the `with` block succeeds. Raises IoError.
 
-    It first deletes the drafts that killed backups to the same path have left.
+    Earlier backups to the same path may have been killed, and left their temporary files. Those are deleted first.
     """
     with as_io_error(path):
         target = path.resolve()
@@ -90,10 +90,10 @@ def backup_file(path: Path) -> Iterator[IO[bytes]]:
 
 
 async def download(node: Remote, out: IO[bytes], place: KeyPlace, progress: Progress) -> Checked:
-    """Download a backup from a running node into `out`, and check it. Raises OrbitError, OSError.
+    """Download a backup from a running node into `out`, and check it. Raises OrbitError or OSError.
 
-    The final hash, without which no reader accepts the backup, is written only after the check. Once the node has begun
-    to send, it may be silent for at most `node.timeout`.
+    A backup is valid only if it ends with its hash, and that hash is written only after the check. Once the node has
+    begun to send, the download fails if no data arrives for `node.timeout` seconds.
     """
     passage = Passage(out.write)
     async with node.connect() as channel:
@@ -175,10 +175,10 @@ async def _fetch_keys(node: Remote, channel: Channel, report: BackupReport, reco
 
 
 def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: bool, progress: Progress) -> Checked:
-    """Write a checked backup of a stopped node's data directory to `out`.
+    """Write a backup of a stopped node's data directory to `out`, and check the backup while it is written.
 
     Args:
-        everything: Whether to include entries that may be uncommitted.
+        everything: Whether to include Raft log entries that may be uncommitted.
     """
     before = describe(raft_directory(data_dir))
     check_data_dir(data_dir, is_joining=False)

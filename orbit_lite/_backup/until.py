@@ -39,10 +39,13 @@ class Until:
 
     @classmethod
     def parse(cls, text: str) -> Until:
-        """Parse ISO 8601, the output of `date`, or a duration ago. A time without a zone is in this machine's zone.
+        """Parse a time, given in ISO 8601, as the `date` command prints it, or as a duration before now such as "10m".
+
+        A time without a zone is taken to be in this machine's zone.
 
         Raises:
-            ParseError: The text is no time, or a change of the clocks makes that time ambiguous or skips it.
+            ParseError: The text is not a time. Or the time occurs twice or never in this machine's zone, as when
+                daylight saving time begins or ends.
         """
         try:
             written = _read(" ".join(trim(text).split()))
@@ -88,7 +91,10 @@ def _offset(time: datetime) -> str:
 
 
 def _read(text: str) -> datetime:
-    """Parse a time in any accepted form. It is naive if the text names no zone. Raises ValueError, ParseError."""
+    """Parse a time in any form that `Until.parse` accepts. Raises ValueError or ParseError.
+
+    A date and time without a zone gives a naive datetime.
+    """
     if found := _ISO.fullmatch(text.upper()):
         return _in_zone(datetime.fromisoformat(found["time"]), found["zone"])
     if (found := _DATE.fullmatch(text.upper())) and (

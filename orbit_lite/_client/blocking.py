@@ -370,7 +370,10 @@ class BlockingClient:
             """Return a query for the saved actors of a type that match the conditions. See `OrbitClient.find`."""
 
         def watch(self, method: object, /, *args: object) -> Any:
-            """Return an iterator over a method's result, now and after each change. See `OrbitClient.watch`."""
+            """Return an iterator that yields the result of an actor's method: now, and again whenever it changes.
+
+            See `OrbitClient.watch`.
+            """
 
     def transact(
         self,

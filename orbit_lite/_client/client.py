@@ -243,10 +243,11 @@ class OrbitClient(ActorAccess):
         """Call an actor's method, and return its result.
 
         Args:
-            keyed_id: the call's id. Proxies and references derive it from their `idempotency_key`.
+            keyed_id: the id to give the call, if it has an idempotency key. Proxies and actor references derive this id
+                from their `idempotency_key`.
 
         Raises:
-            OrbitError: its `executed` says whether the call may have run.
+            OrbitError: the call has failed. The error's attribute `executed` says whether the method may have run.
         """
         if self._idempotent is None or keyed_id:
             work = self._invoke(reference, method, args, timeout, keyed_id=keyed_id)
@@ -289,8 +290,8 @@ class OrbitClient(ActorAccess):
         """Call an actor's method, and retry the call on other nodes where that is safe.
 
         Args:
-            first: the node to ask first. Passing it also declares that the method is idempotent: the call may then run
-                again, even if a failed attempt may already have run it.
+            first: the node to ask first. Pass it only for an idempotent method, because it also allows retries after an
+                attempt that may already have run the method.
         """
         if current_scope.get() is not None and (scope := scope_of(self)) is not None:
             if keyed_id:
@@ -357,9 +358,10 @@ class OrbitClient(ActorAccess):
                 way = await failover.after(way, error)
 
     async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
-        """Subscribe to a topic at one node, and yield batches of updates. See `ActorCaller`.
+        """Subscribe to an actor's events or to a method's result, and yield batches of updates. See `ActorCaller`.
 
-        If the node fails before the first update has arrived, another node is tried. A later failure is raised.
+        The subscription goes through one node. If that node fails before the first update has arrived, another node is
+        tried. A later failure is raised.
         """
         refuse_stream(self, topic.actor, topic.method or "events")
         session = self._sessions.current()
@@ -447,7 +449,7 @@ class OrbitClient(ActorAccess):
         return found
 
     async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
-        """Send a query for saved actors to any node, and return the answer. See `Finder`."""
+        """Send a query that searches the saved actors, and return the answer. Any node can answer it. See `Finder`."""
         refuse_query(self)
 
         async def ask(url: str, left: float) -> Any:
@@ -468,7 +470,7 @@ class OrbitClient(ActorAccess):
 
         Args:
             ask: makes the request, given a node's URL and the seconds left.
-            key: an actor whose home is asked first, if it is known.
+            key: an actor, or None. If the client knows the node on which this actor runs, that node is asked first.
         """
         now, failover = monotonic(), None
         way = self._nodes.known(key, now) or self._nodes.likely(key, now) or await self._nodes.pick(deadline)

@@ -89,7 +89,7 @@ class KnownHomes(Generic[P]):
         return None
 
     def keep(self, key: Hashable, home: Way[P]) -> None:
-        """Send the actor's next calls to this node."""
+        """Record in the cache that the actor `key` runs on the node `home`, so that its later calls go there."""
         if len(self.of_actor) >= MAX_HOMES:
             del self.of_actor[next(iter(self.of_actor))]
         self.of_actor[key] = home

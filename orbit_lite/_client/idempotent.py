@@ -44,7 +44,7 @@ class Idempotent:
             )
 
     def has(self, path: str) -> bool:
-        """Return whether the method `/Type/method` may run twice."""
+        """Return whether an actor method is configured as safe to run twice. `path` has the form `/Type/method`."""
         return path in self._listed or path in self._named
 
     def run(

@@ -117,9 +117,10 @@ class Nodes:
             entrances.on_removed = self._removed
 
     def known(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
-        """Return the cached node of the actor `key`, or else the client's only node.
+        """Return the node for a call of the actor `key`, if the load balancer is not needed to choose it.
 
-        Return None if there is neither. The caller then lets the balancer `pick` a node.
+        That is the node on which the actor runs according to the cache. Failing that, a client with a single configured
+        node uses that node. Otherwise return None, and the caller then lets the balancer `pick` a node.
         """
         if self._of_actor and (home := self._of_actor.get(key)) is not None and home.away_until <= now:
             return home
@@ -209,7 +210,7 @@ class Nodes:
             self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _retire(self, peer: ShardedPeer) -> None:
-        """Close the stream to a node that is gone, after giving its calls time to finish."""
+        """Close the gRPC stream to a node that the client no longer uses, after giving its calls time to finish."""
         try:
             await self._drop(peer.urls)
         finally:
@@ -218,7 +219,10 @@ class Nodes:
             await peer.close()
 
     async def _drop(self, urls: set[str]) -> None:
-        """Give calls time to finish, then remove these endpoints from the pool unless a known node has them."""
+        """Remove these endpoints from the connection pool, after waiting so that the calls in flight can finish.
+
+        An endpoint stays if it belongs to a node that the client still knows by then.
+        """
         await asyncio.sleep(self.pool.config.request_timeout)
         for url in urls.difference(*(way.peer.urls for way in self._all())):
             self.pool.unpin(url)
@@ -226,9 +230,12 @@ class Nodes:
     # ------------------------------------------------------------ homes
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
-        """Record where the actor `key` runs, after the node `way` has had to forward a call to it.
+        """Record where the actor `key` runs, after the client has sent a call to a node that had to forward it.
 
-        The actor runs on the node `node_id`, whose address is `url`.
+        Args:
+            way: the node that has forwarded the call.
+            node_id: the id of the node that runs the actor.
+            url: the address of the node that runs the actor.
         """
         if way.peer.crossed(node_id):
             return
@@ -346,10 +353,10 @@ class _Lookout:
             return None
 
     async def _probe(self, way: Way[ShardedPeer]) -> None:
-        """Ask a node for its state, and keep asking while it answers that it has lost its lease.
+        """Ask a node for its state, to find out whether it is alive. Keep asking while it reports a lost lease.
 
-        A failed request also ends the probe. The node's id is recorded, so that the client can later ask other nodes
-        about this node.
+        The lease is the node's permission to run actors. The asking ends at any other answer, or when a request fails.
+        The node's id is recorded, so that the client can later ask other nodes about this node.
         """
         while (answer := await self._describe(way, _LONGEST)) is not None:
             self._ids.pop(way.peer, None)
@@ -375,7 +382,10 @@ class _Lookout:
                 self._nodes.avoid(way, 2 * _ANSWER)  # it may take calls, and let them wait
 
     async def _is_replaced(self, way: Way[ShardedPeer]) -> bool:
-        """Ask another node whether the cluster has replaced the node `way`. Return False without an answer."""
+        """Ask another node whether the cluster has given up the node `way`, and now runs its actors elsewhere.
+
+        Return False if no answer can be obtained.
+        """
         if (node_id := self._ids.get(way.peer)) is None:
             return False
         others = [other for other in self._nodes._all() if other not in self._watched and other.peer not in self._gone]
@@ -409,10 +419,12 @@ class Failover:
             self.retries.backoff, self.retries.policy = rule.backoff, (rule.attempts, rule.codes)
 
     async def after(self, way: Way[ShardedPeer], error: OrbitError) -> Way[ShardedPeer]:
-        """Handle a failed attempt on the node `way`: pause if necessary, and return the node for the next attempt.
+        """Handle a failed attempt at the call on the node `way`, and return the node for the next attempt.
 
-        Raises the call's error if there is no next attempt. If the last retry could not be sent before the deadline,
-        the error before it is raised, because that error says what is wrong.
+        This may first wait for the retry delay. If there is no next attempt, it raises the call's error.
+
+        The last retry may have failed only because the deadline passed before it could be sent. In that case, the error
+        of the previous attempt is raised instead, because it shows the real cause.
         """
         is_unsent = isinstance(error, DeadlineExceeded) and error.executed is Executed.NO
         if self._retried is not None and is_unsent and monotonic() >= self.retries.deadline:

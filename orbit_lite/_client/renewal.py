@@ -71,7 +71,10 @@ class FileRenewal:
             _log.warning("%s: the certificate could not be renewed: %s", self._path, error)
 
     async def look(self, now: float) -> None:
-        """Reload the file, and renew its certificate if that is due. This blocks on file I/O. Raises OrbitError."""
+        """Reload the client's cluster file, and renew the certificate in it if renewal is due. Raises OrbitError.
+
+        This blocks on file I/O.
+        """
         self._credentials.refresh()
         file, _ = credentials_of(self._path)
         if file is None or file.identity.node_id is not None:  # another CA renews it, or the node that owns it

@@ -86,13 +86,14 @@ class Session:
 
 
 class Sessions:
-    """The sessions of one client, one for each event loop.
+    """The sessions of one client. A *session* has the client's connections and tasks in one event loop.
 
-    There is no lock, since a fork could copy it while it is held. Each thread changes only the entry of its own loop.
+    This class uses no lock, because a forked child could inherit the lock in its locked state. Instead, each thread
+    changes only the entry of its own loop.
 
     Args:
         begin: returns a new session for the running loop.
-        name: the name of the client's nodes, for errors.
+        name: what error messages call the nodes to which the client connects.
     """
 
     def __init__(self, begin: Callable[[], Session], name: str) -> None:
@@ -123,7 +124,10 @@ class Sessions:
         return session
 
     async def close(self) -> None:
-        """Close all sessions. A loop that does not run now closes its session when it runs again, or is closed."""
+        """Close the client's sessions in all event loops.
+
+        If a loop is not running now, its session is closed later: when that loop runs again, or when it is closed.
+        """
         self._is_closed, self._last = True, None
         here = asyncio.get_running_loop()
         others: list[asyncio.Future[None]] = []

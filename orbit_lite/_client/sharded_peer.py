@@ -26,7 +26,9 @@ _log = logging.getLogger("orbit_lite.shards")
 
 
 class ShardedPeer(ActorPeer):
-    """A client for the actors of a node that may have shards. It calls the main port, and finds the shards' ports.
+    """A client that calls actors on one node, which may consist of several shards with a port each.
+
+    It sends calls to the node's main port until it has learned the ports of the other shards.
 
     Args:
         options: the other arguments of `ActorPeer`.
@@ -57,7 +59,11 @@ class ShardedPeer(ActorPeer):
         self.limits = request, reply
 
     def shard_for(self, key: Hashable) -> ShardedPeer | _Shard:
-        """Return the peer for the calls of an actor: its shard if that is reachable, else the main port."""
+        """Return the object through which to call the actor `key` on this node.
+
+        That is the client of the actor's shard, if the shard's port is known and reachable. Otherwise it is `self`,
+        which calls the node's main port.
+        """
         shards = self._shards
         if not shards or not isinstance(key, AddressableReference) or not (index := shard_of(key, len(shards) + 1)):
             return self
@@ -96,7 +102,10 @@ class ShardedPeer(ActorPeer):
 
 
 class _Shard:
-    """The port of one shard. A call that cannot connect goes to the main port instead."""
+    """A client that calls actors at the port of one of a node's shards.
+
+    If a call cannot connect to that port, it goes to the node's main port instead.
+    """
 
     def __init__(self, port: ShardPort, main: ShardedPeer, pool: ConnectionPool) -> None:
         self.port = port

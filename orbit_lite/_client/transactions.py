@@ -161,7 +161,10 @@ class Coordinators:
         return OutcomeConverter.from_proto(reply)
 
     async def close(self) -> None:
-        """End the Attend calls to all nodes, which then roll back this client's open attempts."""
+        """End the gRPC calls (`Attend`) by which this client shows its coordinating nodes that it is alive.
+
+        Those nodes then roll back the client's unfinished transactions.
+        """
         await self.tasks.cancel()
 
 
@@ -203,12 +206,12 @@ class ClientRun:
         """Ask a node to begin this attempt at the transaction. Call this before the attempt calls any actor.
 
         Args:
-            first: None for the transaction's first attempt. For a retry, the log index at which the first attempt
-                began, from that attempt's attribute `begun`. See `Records.begin`.
+            first: None for the transaction's first attempt. A retry passes the attribute `begun` of the first attempt,
+                which is the log index at which that attempt began. See `Records.begin`.
 
         Returns:
-            The transaction's outcome so far. A transaction with the same id may have committed already. The outcome
-                then says so, and the node has not begun a new attempt.
+            The transaction's outcome so far. If a transaction with the same id has committed already, the outcome says
+                so, and the node has not begun a new attempt.
 
         Raises:
             OrbitError: the attempt has not begun, and the caller may ask another node.
@@ -236,8 +239,8 @@ class ClientRun:
     ) -> Json:
         """Call an actor's method within the transaction, and return its result.
 
-        If the attempt has not begun yet, this call begins it. The node that runs this actor then becomes the
-        coordinator, if the client knows that node. Other calls that are made meanwhile wait until this call has ended.
+        If no node has begun this attempt at the transaction yet, this call begins it, and concurrent calls wait until
+        this call has ended. The actor's own node then coordinates the transaction, if the client knows that node.
         """
         call = write_call(reference, method, render_arguments(args))
         if (beginning := self._beginning) is not None:

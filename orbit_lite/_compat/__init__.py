@@ -50,7 +50,10 @@ def warn_about(function: object, old: str, advice: str) -> None:
 
 
 def deprecated(advice: str) -> Callable[[_Function], _Function]:
-    """Return a decorator that lets a function warn at each call. Put it below `@property`."""
+    """Return a decorator that makes a function issue a DeprecationWarning with `advice` whenever it is called.
+
+    On a property, write this decorator below `@property`.
+    """
 
     def decorate(function: _Function) -> _Function:
         @functools.wraps(function)

@@ -127,9 +127,10 @@ def _is_old_transport(arguments: Sequence[Any], named: Mapping[str, Any]) -> boo
 
 
 def _may_give_values(arguments: Sequence[Any], named: Mapping[str, Any]) -> bool:
-    """Return whether the arguments of `OrbitConnectionService(...)` include a user's own `handler` or `relay`.
+    """Return whether a call of `OrbitConnectionService(...)` passes a `handler` or `relay` that a user has written.
 
-    Such an object may follow the deprecated interface, which returns Python values instead of JSON text.
+    Such an object may still follow the deprecated interface, and return its results as Python values instead of JSON
+    text.
     """
     handler, relay = _argument(arguments, named, 2, "handler"), named.get("relay")
     is_own = hasattr(handler, "run_at_once") and (relay is None or hasattr(relay, "pass_on"))

@@ -233,7 +233,10 @@ class Cluster:
         return sum(member.voter for member in report.members) >= voters and len(following) >= len(self.running) - 1
 
     def safest(self, leader: NodeProcess) -> NodeProcess:
-        """Return the node that the demo kills last or never. Its admin page can show the other nodes die and return."""
+        """Return the node that the demo kills last, or not at all.
+
+        A user can keep this node's admin page open, and watch the other nodes being killed and restarted.
+        """
         return next((node for node in reversed(self.nodes) if node is not leader), leader)
 
     async def guard(self, work: Coroutine[Any, Any, _Result]) -> _Result:

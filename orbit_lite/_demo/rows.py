@@ -100,7 +100,10 @@ class _Row:
 
 
 def read_sheet(data: bytes) -> Sheet:
-    """Read a whole file. Raises ParseError if the header is missing, unreadable or lacks a column."""
+    """Parse the demo's CSV file into money transfers and rejected rows.
+
+    Raises ParseError if the header row is missing or unreadable, or lacks a required column.
+    """
     try:
         text = decode(data, "surrogateescape")  # `_transfer` rejects the rows with bytes that are not UTF-8
     except ValueError as error:
@@ -135,7 +138,10 @@ def _header(text: str) -> tuple[str, _Row]:
 
 
 def _scan(text: str, separator: str) -> Iterator[_Row]:
-    """Yield the rows that are not empty. Counts lines as an editor does, also inside quotes."""
+    """Split CSV text into rows, and yield those that are not empty.
+
+    The rows' line numbers are those that an editor shows: a newline inside a quoted field counts, too.
+    """
     at, line = 0, 1
     while at < len(text):
         fields, end, problem = _scan_row(text, at, separator)

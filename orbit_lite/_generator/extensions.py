@@ -34,7 +34,10 @@ def extension_object(scope: Scope, full_name: str, field: pb.FieldDescriptorProt
 
 
 def _extended_hint(scope: Scope, full_name: str) -> str:
-    """Return the annotation for the message that an extension extends. Only type checkers import its classes."""
+    """Return the type annotation for the message that a protobuf extension extends.
+
+    The generated module imports the classes in this annotation only for type checkers, not at run time.
+    """
     classes = []
     if is_in_betterproto(full_name):  # `options_of` returns these classes
         module = scope.module("betterproto.lib.google.protobuf", for_checkers=True)

@@ -27,7 +27,7 @@ _HIDES = "  # type: ignore[assignment, misc, unused-ignore]"
 
 
 def enum_class(scope: Scope, full_name: str, enum: pb.EnumDescriptorProto) -> str:
-    """Return the source of an enum."""
+    """Return the Python source of the class for a protobuf enum."""
     name, values = full_name.removeprefix(f"{scope.package.name}."), _values(enum)
     if not 0 < len(values) == len(enum.value):
         raise DescriptorError(f"{full_name} has no values, or two of the same name")
@@ -48,7 +48,7 @@ def enum_class(scope: Scope, full_name: str, enum: pb.EnumDescriptorProto) -> st
 
 
 def message_class(scope: Scope, full_name: str, message: pb.DescriptorProto) -> str:
-    """Return the source of a message."""
+    """Return the Python source of the class for a protobuf message."""
     cls, runtime = scope.package.classes[full_name], scope.runtime
     attributes = names.of_attributes((field.name for field in message.field), names.OF_MESSAGES)
     body = scope.docstring(full_name)

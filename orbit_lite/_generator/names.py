@@ -29,10 +29,10 @@ _OF_OUR_ENUMS = frozenset({"_full_name", "_proto_names", "_by_json_name"})
 
 
 def distinct(wanted: Mapping[str, str], reserved: Iterable[str] = ()) -> dict[str, str]:
-    """Return a different Python name for each name of a .proto file.
+    """Map names from a .proto file to Python names, so that no two get the same Python name.
 
-    If several names want the same Python name, a name that needs no change gets it. Each other name keeps its spelling
-    from the .proto file, or gets a suffix.
+    Several names may have the same preferred Python name. If one of them is already spelled like that, it wins. Each of
+    the others keeps its spelling from the .proto file, or gets a suffix.
 
     Args:
         wanted: the preferred Python name for each name of the .proto file.
@@ -62,7 +62,7 @@ def of_class(name: str) -> str:
 
 
 def of_attributes(names: Iterable[str], reserved: Iterable[str] = ()) -> dict[str, str]:
-    """Return distinct snake_case names for the fields or methods of one class, by their names in the .proto file."""
+    """Map the .proto names of one class's fields or methods to snake_case Python names that are all different."""
     return distinct({name: safe_snake_case(name) for name in names}, reserved)
 
 

@@ -46,18 +46,20 @@ class Generated:
 def generate(
     sources: Sequence[str], *, include: Sequence[Path], nullable: bool = False, standalone: bool = False
 ) -> Generated:
-    """Compile .proto files and everything that they import, except the well-known types of the library.
+    """Run protoc on .proto files, and generate Python modules for them and for all files that they import.
+
+    Nothing is generated for protobuf's well-known types, whose classes orbit-lite already has.
 
     Args:
         sources: paths of files in a folder of `include`, or their names as in an import.
-        include: the folders in which imports are looked up. The library's own files come after them.
-        nullable: whether an unset field with presence reads as None (`--unset none`).
-        standalone: whether to use neither the library's .proto files nor its classes.
+        include: the folders in which imports are looked up. orbit-lite's own .proto files are searched last.
+        nullable: whether a field that tracks its presence reads as None while it is unset (`--unset none`).
+        standalone: whether to use neither orbit-lite's .proto files nor its classes.
 
     Raises:
         ToolsMissing: protoc is not installed.
         IoError: a file does not exist.
-        ParseError: protoc has failed. The message has its lines, in the form `file:line:column: …`.
+        ParseError: protoc has failed. The message has protoc's error lines, in the form `file:line:column: …`.
     """
     protoc = _find_protoc()
     found = [_find(source, include) for source in sources]
@@ -86,7 +88,10 @@ def generate(
 def from_descriptor_set(
     path: Path, sources: Sequence[str] = (), *, nullable: bool = False, standalone: bool = False
 ) -> Generated:
-    """Generate the files of a FileDescriptorSet, or only `sources` and their imports. Raises an OrbitError."""
+    """Generate Python modules for the .proto files in the FileDescriptorSet at `path`. Raises OrbitError.
+
+    If `sources` names some of those files, generate modules only for them and for the files that they import.
+    """
     try:
         if not (descriptors := decode(FileSet, path.read_bytes()).file):
             raise ParseError(f"{quote(str(path))!r} describes no files")
@@ -122,7 +127,10 @@ def _find(source: str, include: Sequence[Path]) -> str:
 
 
 def _import_name(found: str, include: Sequence[Path]) -> str:
-    """Return the name by which protoc knows a source file: its path within the first folder that contains it."""
+    """Return the name by which protoc knows the .proto file at the path `found`.
+
+    The name is the file's path relative to the first folder of `include` that contains it.
+    """
     for folder in map(os.path.abspath, include):
         if Path(found).is_relative_to(folder):
             return Path(found).relative_to(folder).as_posix()
@@ -171,13 +179,15 @@ def state_of(target: Path, content: bytes) -> str:
 
 
 def check_sources(target: Path, content: bytes, include: Sequence[Path]) -> list[str]:
-    """Check whether overwriting a module would drop the classes of .proto files from which it was generated before.
+    """Check whether the generated module `target` would lose classes if it were overwritten with `content`.
+
+    That happens if the module was generated from some .proto files that are left out this time.
 
     Returns:
-        A warning for each dropped .proto file.
+        A warning for each .proto file that is left out.
 
     Raises:
-        IoError: a dropped file still exists in a folder of `include`, so the user has probably forgotten it.
+        IoError: such a file still exists in a folder of `include`, so the user has probably forgotten to pass it.
     """
     lost = sorted(sources_of(_read(target)) - sources_of(content))
     if forgotten := [name for name in lost if any((folder / name).is_file() for folder in include)]:

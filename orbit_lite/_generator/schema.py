@@ -87,14 +87,15 @@ class Package:
 class Schema:
     """Decides which Python packages and classes to generate from serialized FileDescriptorProtos.
 
-    Messages that the library has already compiled are normally taken from its package orbit_proto. The constructor
-    raises DecodeError and DescriptorError.
+    orbit-lite ships the classes of its own messages in the package orbit_proto. These are normally reused instead of
+    generated again. The constructor raises DecodeError and DescriptorError.
 
     Args:
         files: the serialized descriptors.
         sources: the names of the files to generate, together with all that they import. If empty, all files.
-        nullable: whether an unset field with presence reads as None. The classes in orbit_proto do not behave so.
-            Therefore this turns `standalone` on if `sources` names one of the library's .proto files, or a copy of one.
+        nullable: whether a field that tracks its presence reads as None while it is unset. The classes in orbit_proto
+            do not behave so. Therefore this turns `standalone` on if `sources` names one of orbit-lite's .proto files,
+            or a copy of one.
         standalone: whether to generate all classes, and take none from orbit_proto. This is how orbit_proto itself is
             generated.
     """
@@ -227,12 +228,18 @@ def is_in_betterproto(full_name: str) -> bool:
 
 
 def _classes_of(name: str, item: Any) -> tuple[str, ...]:
-    """Return the keys of a message, an enum or a service in `Package.classes`. A service has two keys."""
+    """Return the keys under which `Package.classes` lists the classes that are generated for a declaration.
+
+    A message or an enum has one class. A service has two: its stub and its base class.
+    """
     return (f"{name}.Stub", f"{name}.Base") if isinstance(item, pb.ServiceDescriptorProto) else (name,)
 
 
 def _paths(descriptor: Any, path: tuple[int, ...], scope: str) -> Iterator[tuple[tuple[int, ...], str]]:
-    """Yield the path in SourceCodeInfo and the full name of each declaration within a descriptor, at any depth."""
+    """Yield (path, full name) for each declaration within a descriptor, at any depth.
+
+    The path is the sequence of numbers by which protobuf's SourceCodeInfo identifies the declaration.
+    """
     for attribute, number in _CHILDREN.get(type(descriptor), {}).items():
         for index, child in enumerate(get(descriptor, attribute, ())):
             place = (*path, number, index), f"{scope}.{get(child, 'name', '')}".removeprefix(".")

@@ -51,9 +51,10 @@ class Scope:
         return f"{self.module('builtins')}.{name}" if name in attributes or name in self.package.children else name
 
     def type(self, full_name: str, *, for_checkers: bool = False) -> str:
-        """Return the expression for the class of a message or an enum, and add the import that it needs.
+        """Return the Python expression by which the generated module refers to the class of a message or an enum.
 
-        The generated code may evaluate this expression only after the whole module has been imported.
+        This also adds the import that the expression needs. The generated module must not evaluate the expression while
+        it is still being imported.
         """
         if full_name in PROVIDED:
             module = "orbit_lite.codec.well_known" if self.schema.nullable else "orbit_lite.codec.well_known.default"

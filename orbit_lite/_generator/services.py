@@ -73,7 +73,10 @@ def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], st
 
 
 def _handlers(scope: Scope, method: MethodDescriptor, name: str, start: list[str]) -> Iterator[str]:
-    """Yield the source of an RPC's two methods in the base class: the method that users override, and its caller."""
+    """Yield the source of the two methods that a service's base class has for one RPC.
+
+    Users override the first method. The second reads the request from the stream, calls the first, and sends the reply.
+    """
     request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
     taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterator")
     returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")

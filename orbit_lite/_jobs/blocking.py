@@ -35,11 +35,14 @@ class BlockingRun(Generic[_Result]):
         return self._wait(self._run.status)
 
     def cancel(self) -> None:
-        """Cancel the run. See `WorkflowRun.cancel`."""
+        """Cancel the job's run, unless it has already ended. See `WorkflowRun.cancel`."""
         self._wait(self._run.cancel)
 
     def terminate(self) -> None:
-        """End the run at once, or give up a failed run. See `WorkflowRun.terminate`."""
+        """End the run at once as "cancelled". See `WorkflowRun.terminate`.
+
+        This also works on a failed run, which then cannot be retried.
+        """
         self._wait(self._run.terminate)
 
     def retry(self) -> None:

@@ -66,12 +66,15 @@ class Job(Generic[_Parameters, _Result]):
         self._placement = Placement()
 
     def using(self, **options: Unpack[LaunchOptions]) -> Job[_Parameters, _Result]:
-        """Return a copy of the job whose launches have these options. Raises OrbitError for a wrong option.
+        """Return a copy of the job that applies these options to each run it starts.
+
+        Raises OrbitError for an invalid option.
 
         Args:
             id: the run's name among the runs of this job. If that run exists, it is returned, and nothing starts.
-            rerun: start another run if the run of that id has ended. So an id has at most one open run.
-            after: a duration, or a datetime with a time zone. The run begins no earlier, and holds no slot until then.
+            rerun: start another run if the run with this id has ended. An id never has two unfinished runs at once.
+            after: a duration, or a datetime with a time zone. The run begins no earlier. Until then, it does not count
+                towards the concurrency limit of the job's queue.
             priority: in the job's queue, a run with a higher priority starts first.
             queue_key: the customer, tenant or other group to which the per-key limits of the job's queue apply.
         """
@@ -90,10 +93,12 @@ class Job(Generic[_Parameters, _Result]):
         return job
 
     async def launch(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> WorkflowRun[_Result]:
-        """Start a run, and return its handle once a node has saved it. Raises OrbitError, also for wrong arguments.
+        """Start a run of the job, and return the run's handle as soon as a node has saved the run.
 
-        In a workflow, this is a step that starts an independent run. In a transaction, the launch is a part of the
-        transaction.
+        Called in a workflow, this is a step, and the new run is independent of the workflow's run. Called in a
+        transaction, it is a part of the transaction.
+
+        Raises OrbitError if the run cannot be started, for example because the arguments do not fit the job.
         """
         context = _workflow_context()
         start = self._start(self._caller(context), args, keywords)
@@ -162,7 +167,10 @@ class Job(Generic[_Parameters, _Result]):
 
 
 def _workflow_context() -> ActorContext | None:
-    """Return the context of the workflow whose own code is running; None elsewhere, as in a step."""
+    """Return the actor context of the current workflow, if the caller is the code of a workflow method.
+
+    Return None anywhere else, even inside one of the workflow's steps.
+    """
     if workflow_caller.get() is None:
         return None
     return cast(ActorContext, cast(Any, current_workflow.get()).host.instance.context)

@@ -50,7 +50,7 @@ class LocalNodes:
         self._entries[caller] = Entry(caller, hosts, is_in_memory, blocking)
 
     def discard(self, caller: ActorCaller) -> None:
-        """Forget a node, if it is known."""
+        """Unregister the node that was added with `caller`, if any, so that no more jobs are launched through it."""
         self._entries.pop(caller, None)
 
     def find(self, actor_type: str) -> Entry | None:

@@ -27,11 +27,12 @@ _Result = TypeVar("_Result")
 
 
 class Route(NamedTuple):
-    """The node or client through which a job's calls reach a cluster.
+    """The node or client through which a job is launched in a cluster.
 
     Attributes:
-        caller: makes the calls.
-        blocking: the client that runs them for synchronous code. None if `caller` works from any event loop.
+        caller: calls the cluster's actors.
+        blocking: the client whose background event loop runs these calls for synchronous code. None if `caller` works
+            from any event loop.
     """
 
     caller: ActorCaller

@@ -104,7 +104,7 @@ class RunReport:
 
 
 async def report(context: ActorContext) -> RunReport | None:
-    """Return the report of an actor's run, or None if there is no such run."""
+    """Return the saved state of the job run that belongs to the actor of `context`, or None if the actor has none."""
     host = _host_of(context)
     await host.saved()
     run, step, failures = await _saved_rows(host)

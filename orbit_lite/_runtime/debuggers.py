@@ -8,7 +8,10 @@ from contextlib import suppress
 
 
 def is_debugged() -> bool:
-    """Return whether a debugger has registered, or traces any thread. A tracer of coverage counts, too."""
+    """Return whether a debugger is attached: it has registered with `sys.monitoring`, or it traces some thread.
+
+    A coverage tool that traces a thread also counts as a debugger.
+    """
     monitoring = getattr(sys, "monitoring", None)
     if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
         return True

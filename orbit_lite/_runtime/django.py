@@ -120,7 +120,10 @@ def _queue_check() -> bool:
 
 
 def current_settings() -> dict[str, object] | None:
-    """Return the settings that are not Django's defaults, for `set_up`; None if the program has not set Django up."""
+    """Return the Django settings that differ from the defaults, or None if the program has not set Django up.
+
+    A worker process passes them to `set_up`, in order to get the same settings.
+    """
     apps = getattr(sys.modules.get("django.apps"), "apps", None)
     if apps is None or not apps.ready:
         return None

@@ -45,7 +45,7 @@ def _is_patched(method: object) -> bool:
 if sys.version_info >= (3, 12):
 
     def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Return a new task that has run until its first wait, or to its end."""
+        """Create a task for `work`, run it at once until it first has to wait or ends, and return the task."""
         return asyncio.Task(work, loop=loop, eager_start=True)
 
 elif AVOIDS_FINALIZERS:
@@ -65,7 +65,7 @@ elif AVOIDS_FINALIZERS:
             raise _Scheduled(step, context)
 
     def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Return a new task that has run until its first wait, or to its end."""
+        """Create a task for `work`, run it at once until it first has to wait or ends, and return the task."""
         task: asyncio.Task[None] = without_finalizer(asyncio.Task)
         try:
             asyncio.Task.__init__(task, work, loop=cast(Any, _NoLoop()))
@@ -105,7 +105,7 @@ else:
             self.step, self.context = step, context
 
     def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Return a new task that has run until its first wait, or to its end."""
+        """Create a task for `work`, run it at once until it first has to wait or ends, and return the task."""
         first: Any = _FirstStep()
         task = asyncio.Task(work, loop=first)
         asyncio.Future.__init__(task, loop=loop)  # gives it the real loop

@@ -57,7 +57,10 @@ def cancel_before_close(future: _Future) -> _Future:
 
 
 class News:
-    """Wakes waiting tasks. Unlike an `asyncio.Event`, it belongs to no loop, and keeps no waiter of a closed loop."""
+    """Lets tasks wait for the next call of `wake`.
+
+    Unlike an `asyncio.Event`, it is not bound to one event loop. When a loop is closed, its waiting tasks are dropped.
+    """
 
     def __init__(self) -> None:
         self._waiters: dict[asyncio.Future[None], None] = {}

@@ -42,7 +42,7 @@ def variables_of(module: object) -> dict[str, Any]:
 
 
 def loaded_modules() -> Iterator[LoadedModule]:
-    """Yield the modules that have a file."""
+    """Yield the modules in `sys.modules` that were loaded from a file."""
     for name, module in sys.modules.copy().items():
         variables = variables_of(module)
         if isinstance(variables.get("__file__"), str):
@@ -56,7 +56,7 @@ def is_own_file(file: str) -> bool:
 
 
 def file_stamp(file: str) -> tuple[int, int] | None:
-    """Return a file's time and size, or None if it is missing."""
+    """Return a file's modification time in nanoseconds and its size in bytes, or None if the file is missing."""
     try:
         status = os.stat(file)
     except OSError:

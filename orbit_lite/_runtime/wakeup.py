@@ -46,9 +46,10 @@ class _SettleFuture:
 
 
 class Wakeup(FutureLike):
-    """A light future on which one task waits once, and which can resume that task at once. See `fire`.
+    """A lightweight, single-use future that one task awaits.
 
-    Tasks treat it like a future (PEP 3156). Cancelling the task ends the wait.
+    Its method `fire` resumes the task immediately, instead of in the event loop's next iteration. Tasks treat it like
+    an asyncio future (PEP 3156). Cancelling the task ends the wait.
     """
 
     __slots__ = ("_callback", "_cancelled", "_context", "is_done")
@@ -107,7 +108,7 @@ class Wakeup(FutureLike):
     __await__ = _await_itself if _IMITATES else _await_future
 
     def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
-        """Set the callback that continues the task. The task itself calls this."""
+        """Set the callback that resumes the waiting task. asyncio calls this when a task awaits this object."""
         self._callback, self._context = callback, context
         if self.is_done:
             self.loop.call_soon(callback, self, context=context)
@@ -117,7 +118,7 @@ class Wakeup(FutureLike):
         return self.is_done
 
     def result(self) -> None:
-        """Return None. Raises CancelledError if the task was cancelled."""
+        """Raise CancelledError if the waiting task was cancelled. Otherwise return None: a wakeup has no value."""
         if self._cancelled is not None:
             cancelled, self._cancelled = self._cancelled, None
             try:

@@ -27,11 +27,12 @@ _HOLDER: Final = re.compile(r" would have the same \S{1,500} as (?=([^:]{0,500})
 
 
 class Failure(NamedTuple):
-    """The stored answer of a call that has failed.
+    """The error of a failed actor call, as the store saves it in place of a result.
 
     Attributes:
         raised: The exception that the method raised, as in `InvocationFailed.raised`, on one line.
-        violation: For a UniqueViolation: the index, the refused actor, and the actor that has the value.
+        violation: For a UniqueViolation, three names: the unique index, the actor whose value was refused, and the
+            actor that already has that value.
     """
 
     message: str

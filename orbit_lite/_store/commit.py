@@ -81,9 +81,10 @@ class Commit:
         return f"a commit of {len(self.data):,} bytes, more than max_entry_bytes,"
 
     def take(self, later: Commit, room: int) -> bool:
-        """Merge the actor's next change into this commit, and return whether that was possible.
+        """Merge `later`, the next commit of the same actor, into this commit. Return whether that was possible.
 
-        The later change must build on this one, and both together must fit into `room` bytes.
+        `later` must start from the version of the actor that this commit saves. Both commits together must also fit
+        into `room` bytes.
         """
         earlier, change = self.changes[0], later.changes[0]
         if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None or self.data:
@@ -209,7 +210,7 @@ def _check(change: Change) -> None:
 def _size(change: Change) -> int:
     """Return an upper bound on the bytes that a change takes in a log entry, not counting the actor's name and state.
 
-    Raises if the change cannot be encoded.
+    Raises OrbitError, or one of the errors in `UNWRITABLE`, if the change cannot be encoded.
     """
     if change.spaces or change.index_keys:
         _check(change)

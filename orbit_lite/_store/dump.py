@@ -53,10 +53,11 @@ class Part:
 
 
 class Choice(NamedTuple):
-    """Selects the actors to read from a snapshot.
+    """Selects the actors to read from a snapshot: one actor, all actors of a type, or all actors.
 
     Attributes:
-        text: One actor's text form if `is_one`. Otherwise a prefix: "Type:" for a type, or empty for all actors.
+        text: If `is_one`, the actor's type and key, as `actor_to_text` writes them. Otherwise "Type:" for all actors of
+            that type, or empty for all actors.
     """
 
     text: str
@@ -81,18 +82,20 @@ class Snapshot(Protocol):
     """A read-only view of a store as of one moment. Its methods raise OrbitError."""
 
     def order(self, actor: str) -> bytes:
-        """Return an actor's sort key in the order in which the methods `actors` and `scheduled` yield actors."""
+        """Return an actor's sort key. The methods `actors` and `scheduled` yield actors in the order of these keys."""
 
     def actors(self, choice: Choice) -> Iterator[StoredActor]: ...
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
-        """Yield (actor, call id, answer, note) for the saved answers of calls. Answers without a note are skipped.
+        """Yield (actor, call id, answer, note) for the answers of actor calls that the store has saved for retries.
 
-        A note is a second text that was saved with the answer, and says which method was called. For a call with an
-        idempotency key, the note is the key reservation, the entry which shows that the key is used. For other calls,
-        it is stored under `METHOD_OF`.
+        The note is a text that was saved beside the answer, and says which method was called. Answers without a note
+        are skipped.
+
+        For a call with an idempotency key, the note is the saved entry that reserves this key. For any other call, the
+        note is stored under the call's id with the prefix `METHOD_OF`.
         """
 
     def outcomes(self) -> Iterator[tuple[str, str]]:

@@ -57,7 +57,8 @@ class StoredCommit(NamedTuple):
     """A `ChangeSet` as it is decoded from a log entry.
 
     Attributes:
-        parts: If not 0, the commit was sent earlier in so many parts, and the other fields are empty.
+        parts: Normally 0. A commit that is too large for one log entry is sent ahead in parts, and this is then their
+            number. In that case, the other fields are empty.
     """
 
     changes: Sequence[Change]
@@ -213,8 +214,8 @@ def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[st
     """Encode a commit for a log entry.
 
     Args:
-        told: Supplies the id, result and beginning of the commit's transaction, and of its nested transactions. Its
-            changes are ignored.
+        told: Describes the commit's transaction and its nested transactions. Each has an id, a result, and the log
+            index at which it began. The changes in `told` are ignored.
         changes: The changes to encode.
         actors: The actor of each change, as `actor_to_text` writes it.
 

@@ -25,10 +25,10 @@ from orbit_proto.orbit import lite
 
 
 def signatures_of(actor: str) -> str:
-    """Return "Type:" for an actor of the type `Type`. This is the name of an internal index of that type.
+    """Return the name of the internal index of an actor's type. For the type `Type`, that name is "Type:".
 
-    For each actor, the internal index records the names of the indexes that list the actor. "Type:" is also the prefix
-    of the stored names of the type's other indexes.
+    The internal index records, for each actor of the type, which other indexes list that actor. The stored names of
+    those other indexes all begin with "Type:", too.
     """
     return actor[: actor.index(":") + 1]
 
@@ -132,7 +132,11 @@ class IndexEntries:
             recent.size += OVERHEAD + len(packed)
 
     def fill(self, actor: str, packed: bytes) -> None:
-        """Set an actor's keys in some indexes, and keep those in the others."""
+        """Set an actor's keys in the indexes that `packed` names. Its keys in all other indexes stay as they are.
+
+        Args:
+            packed: The new keys, each with the name of its index, encoded as bytes.
+        """
         new = unpack_index_keys(packed)
         names = {key.name for key in new}
         kept = [key for key in unpack_index_keys(self.packed(actor)) if key.is_reserved or key.name not in names]
@@ -180,9 +184,10 @@ class IndexEntries:
         return None
 
     def _gained(self, actor: str, packed: bytes | None) -> list[tuple[str, bytes]]:
-        """Return the keys that an actor would newly occupy in unique indexes, each as (index name, key).
+        """Return the keys in unique indexes that are in `packed`, but that the actor does not have yet.
 
-        This includes keys that the actor only reserves, for a two-phase commit.
+        Each is returned as (index name, key). Keys that the actor only reserves while it prepares a two-phase commit
+        are included.
 
         Args:
             packed: The actor's new keys in all its indexes, encoded as bytes.

@@ -120,7 +120,8 @@ class Log(Protocol):
     async def propose(self, machine: str, data: bytes, *, version: int = ..., timeout: float | None = ...) -> bytes:
         """Commit a log entry for the named state machine, and return the machine's reply; see `RaftConsensus.propose`.
 
-        Empty `data` changes no actor's record. The journal proposes it to test whether all members can read `version`.
+        `version` is the version of the entry's format, and the proposal fails unless all members can read it. The
+        journal tests for that by proposing empty `data`, which changes no actor's record.
         """
 
 
@@ -158,7 +159,10 @@ class _Entry:
         self.weight = 0
 
     def reserve(self, size: int) -> bool:
-        """Reserve `size` bytes for an item, and return whether it may be added. The first item always may."""
+        """Reserve `size` bytes in this log entry for a commit or request. Return False if there is not enough room.
+
+        An empty entry accepts any size.
+        """
         if size > self.left and not self.is_empty:
             return False
         self.left -= size + PER_ITEM
@@ -392,9 +396,10 @@ class Journal:
             self._early[name] = self._ask("claims", _encoded(name))
 
     def _early_record(self, name: str) -> Life | None:
-        """Return an actor's record, if this node has taken the actor over by the request that `_claim_early` has sent.
+        """Return the record of the actor `name` if this node has already taken the actor over, or else None.
 
-        Return None if no such request was sent, if it is not applied yet, or if the actor was taken over again since.
+        `_claim_early` sends the request for that takeover ahead of time. The result is None if no such request was
+        sent, if the store has not applied it yet, or if the actor has been taken over again since.
         """
         if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
@@ -415,9 +420,9 @@ class Journal:
         return claimed
 
     def _drop_claim(self, actor: AddressableReference) -> None:
-        """Abandon the claim that `_claim_early` has sent for an actor, if any.
+        """Abandon this node's request to take an actor over (its *claim*), if `_claim_early` has sent such a request.
 
-        If the actor has no saved state, also delete the empty record that the claim has created.
+        If the actor has no saved state, the claim has created an empty record for it. That record is deleted.
         """
         if (claimed := self._early_record(name := actor_to_text(actor))) is not None and not claimed.version:
             self.commit(ChangeSet((Change(actor, claimed.epoch, 0, 1),)))
@@ -716,7 +721,10 @@ class Journal:
         return None
 
     def _take_questions(self, entry: _Entry) -> None:
-        """Move as many pending claims, aborts and other requests into an entry as fit."""
+        """Move pending requests other than commits into a log entry, as many as fit.
+
+        Examples are requests to take actors over, and to abort transactions.
+        """
         waiting = self._questions[: self._limit.items]
         later = self._questions[self._limit.items :]
         self._questions = []
@@ -765,10 +773,10 @@ class Journal:
             self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
 
     async def _begin_to_pack(self) -> None:
-        """Upgrade the format of this journal's log entries, from protobuf to each newer *packed* binary format in turn.
+        """Switch this journal's log entries from protobuf to the *packed* binary format, then to each newer version.
 
-        A format is used as soon as all members can read it. This runs in the background, and repeats that check until
-        it succeeds. Meanwhile commits use the older format.
+        Each switch waits until all members can read the new version. This coroutine runs in the background, and keeps
+        asking the log whether they can. Meanwhile, commits use the previous format.
         """
         version = FIRST_PACKED
         while version <= self._newest:
@@ -834,7 +842,7 @@ class Journal:
             del self._last[actor]
 
     async def drain(self, limit: float) -> None:
-        """Wait until all pending requests are decided, for at most `limit` seconds."""
+        """Wait until all pending commits and requests have succeeded or failed, for at most `limit` seconds."""
         if self._releases:
             self._send_releases()
         with suppress(TimeoutError):
@@ -875,9 +883,9 @@ def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:
 
 
 def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None, bool]:
-    """Look up the saved result of a call or transaction, and whether its effects may have been undone since.
+    """Look up the saved result of an actor call or a transaction, and check whether its effects still hold.
 
-    They may have been undone if an operator has since replaced an affected actor with an earlier copy.
+    An operator may since have replaced an affected actor with an earlier copy, which may have undone those effects.
 
     Returns:
         The result, or None if there is none; and True if the effects may have been undone.

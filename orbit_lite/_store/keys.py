@@ -171,7 +171,10 @@ def without_key(header: bytes) -> bytes:
 
 
 def _blank(value: Any) -> bytes:
-    """Return the encoded key of a blank value with the same types as `value`, such as `(0, "")` for `(5, "a")`."""
+    """Replace a value with an empty or zero value of the same kind, and return that encoded as a sortable key.
+
+    For example, `(5, "a")` gives the key of `(0, "")`.
+    """
     if isinstance(value, tuple):
         return _TUPLE + b"".join(map(_blank, value)) + _END
     blanks = None, 0, "", b"", UUID(int=0), date.min, _YEAR_ONE, _YEAR_ONE.replace(tzinfo=UTC), timedelta()
@@ -386,7 +389,10 @@ def _no_prefix(annotation: Any, _: object) -> bytes:
 
 
 def _of_choices(annotation: Any, choices: Iterable[Any]) -> Keys:
-    """Return the key encoder for an enum or for literals. It accepts a member's value in place of the member."""
+    """Return the `Keys` that encodes the members of an enum, or the values of a `Literal`, as sortable keys.
+
+    For an enum, the encoder also accepts a member's `value` in place of the member.
+    """
     known: dict[bytes, Any] = {}
     for choice in choices:
         if known.setdefault(untyped_key(choice), choice) != choice:

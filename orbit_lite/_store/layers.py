@@ -62,7 +62,7 @@ class SortedKeys(Generic[_Key]):
         self._changes: dict[_Key, object] = {}
 
     def update(self, changes: Mapping[_Key, object]) -> None:
-        """Add keys, and remove those whose value is None."""
+        """Apply `changes` to the set: remove each key that maps to None, and add each other key."""
         self._changes.update(changes)
 
     def scan(self, start: _Key, end: _Key | None, is_reversed: bool) -> Iterator[_Key]:
@@ -165,9 +165,9 @@ class Tables(Protocol):
         """Return the number (the id) of each of the actor's scheduled calls, by the call's name."""
 
     def due(self) -> Generator[tuple[int, int], None, None]:
-        """Yield (time of the next attempt, number) for the scheduled calls that are to be tried, earliest first.
+        """Yield (time of the next attempt, number) for each scheduled call that is still being tried, earliest first.
 
-        The caller must close the generator.
+        A call's number is its id. The caller must close the generator.
         """
 
     def calls_at(self, at_ms: int, limit: int) -> Sequence[StoredCall]:
@@ -184,7 +184,7 @@ class Tables(Protocol):
         """
 
     def number(self, actor: str, name: str) -> int | None:
-        """Return the number of the actor's scheduled call of this name."""
+        """Return the number (the id) of the actor's scheduled call `name`, or None if it has no such call."""
 
     def names(self, start: str, end: str, limit: int) -> Sequence[str]:
         """Return the sorted names of the actors that have a saved state, in the range from `start` up to `end`."""
@@ -194,7 +194,7 @@ class Tables(Protocol):
     def row(self, space: bytes, key: bytes) -> bytes | None: ...
 
     def count_rows(self, space: bytes, keys: Collection[bytes]) -> int:
-        """Return how many of these keys have a row."""
+        """Return how many of `keys` exist in one group of an actor's rows, such as a collection. `space` is its id."""
 
     def scan_rows(
         self, space: bytes, start: bytes, end: bytes | None, is_reversed: bool

@@ -122,10 +122,11 @@ class RecordsMachine:
         return self.state.head.index
 
     def _is_in_database(self, entries: Iterable[LogEntry]) -> bool:
-        """Return whether the cluster has moved its records to PostgreSQL, so that a backup lacks them.
+        """Return whether the cluster has moved the actors' records to PostgreSQL, in which case a backup lacks them.
 
         Args:
-            entries: Log entries that the file may not have yet. One of them may order the move.
+            entries: Log entries that this machine may not have applied yet. They are searched for the command that
+                moves the records.
         """
         head = self.state.head
         commands = (entry.command for entry in entries if entry.index > head.index)
@@ -151,10 +152,14 @@ class RecordsMachine:
         return self._clock_ms
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply a log entry to the records, and return the encoded reply.
+        """Apply a Raft log entry to the actors' records, and return the encoded reply.
+
+        This node cannot continue after any of the errors below.
 
         Raises:
-            StoreFailed, StoreCorrupt, ParseError: This node cannot continue.
+            StoreFailed: The records file cannot be read or written.
+            StoreCorrupt: The records file is damaged.
+            ParseError: The entry cannot be decoded.
         """
         entry, state = read_entry(data), self.state
         self.advance_clock()  # else each member would add the same pause to the clock
@@ -256,10 +261,10 @@ class RecordsMachine:
         return state
 
     async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
-        """Return up to `limit` scheduled calls to make next, the earliest first.
+        """Return up to `limit` scheduled calls that are to be made next, the earliest first.
 
-        The list ends with the first call that is not yet due at `now_ms`, if it gets that far. Calls whose numbers are
-        in `under_way` are left out.
+        All calls in the list are due at `now_ms`, except perhaps the last: the list stops after the first call that is
+        not due yet. Calls whose numbers (ids) are in `under_way` are left out.
         """
         return self.due(limit, under_way, now_ms) if limit else []
 
@@ -298,7 +303,7 @@ class RecordsMachine:
         return self.ask(lambda state: state.due(limit, skip, until_ms))
 
     def calls_of(self, actor: str) -> list[lite.RecordedCall]:
-        """Return the calls that an actor has scheduled, ordered by number. Raises as `apply` does."""
+        """Return an actor's scheduled calls, sorted by their number (their id). Raises the same errors as `apply`."""
         return self.ask(lambda state: state.calls_of(actor))
 
     def _write_soon(self) -> None:
@@ -399,8 +404,8 @@ class RecordsMachine:
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
         """Return the index of the last log entry that the records file reflects, and a copy of that file in pieces.
 
-        The file may be written while the copy is read, and the pages that change meanwhile need extra disk space. If
-        the disk has no room for them, reading the copy raises StoreFailed.
+        The machine may keep writing to the file while the caller reads the pieces. SQLite pages that change meanwhile
+        need extra disk space. If the disk has no room for them, reading the pieces raises StoreFailed.
         """
         while True:
             self.flush()  # which also deletes some garbage
@@ -458,9 +463,9 @@ class RecordsMachine:
             self._fail(error)
 
     def export(self) -> Iterator[Recent]:
-        """Yield the whole content of the tables in batches. Call this only once the records no longer change.
+        """Yield the whole content of the SQLite tables in batches. Raises the same errors as `apply`.
 
-        This blocks, so do not call it in the event loop. It raises as `apply` does.
+        Call this only after the actors' records have stopped changing. It blocks, so do not call it in the event loop.
         """
         self.flush()
         with nullcontext(self._tables) if self._folder is None else closing(SqliteTables(self._tables.path)) as tables:
@@ -587,6 +592,9 @@ class LoneLog:
         self._check = check
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
-        """Apply an entry to the machine at once, and return its reply. This stands in for `RaftConsensus.propose`."""
+        """Apply `data` to the in-memory state machine at once as the next log entry, and return the machine's reply.
+
+        On a node without Raft, this stands in for `RaftConsensus.propose`.
+        """
         self._check()
         return self._machine.apply(self._machine.applied_index + 1, data)

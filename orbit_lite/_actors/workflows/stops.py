@@ -44,10 +44,10 @@ def stopped_name(action: Action, run_id: str) -> str:
 
 
 def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action, run_id: str) -> Ask:
-    """Return a function that sends an action, such as a cancellation, to a workflow run.
+    """Return a function that asks a workflow run to carry out `action`, such as to cancel itself.
 
-    The request is made in the name of the node itself. It identifies the run by its actor and id alone, so the
-    workflow's name is not needed.
+    The node itself counts as the caller. The request identifies the run only by `actor` and `run_id`, so the workflow's
+    name is not needed.
     """
 
     def ask(*, is_repeat: bool = False) -> Awaitable[Any]:
@@ -57,7 +57,9 @@ def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action
 
 
 async def stop_run(ask: Ask, timeout: float | None) -> None:
-    """Send a request that may cancel or terminate a run, and wait until the stop has reached all its descendants.
+    """Send a request to a workflow run. If it cancels or terminates the run, wait until the child runs are told, too.
+
+    The wait also covers the children of those child runs, at any depth.
 
     Args:
         ask: sends the request, and returns the run's state.

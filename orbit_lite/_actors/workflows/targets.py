@@ -22,7 +22,10 @@ _METHOD = "__orbit_method__"
 
 
 def make_stub(method: Method) -> Callable[..., Any]:
-    """Return the proxy method for a workflow. Calling that method starts a run, and waits for the run's result."""
+    """Return the function that an actor's proxy has in place of the workflow method `method`.
+
+    Calling the function starts a run of the workflow, and waits for the run's result.
+    """
 
     @wraps(method.function)
     def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:

@@ -23,7 +23,10 @@ _STEPS = "orbit_workflow_step_duration_seconds"
 
 
 class _Timer:
-    """A context manager that records the duration and the error of one attempt at a step, from its creation on."""
+    """A context manager that records the duration of one attempt at a workflow step, and its error, if any.
+
+    The duration is measured from the creation of this object, not from the start of the `with` block.
+    """
 
     def __init__(self, attempts: CallStats, workflow: str) -> None:
         self._stats, self._began = attempts.method(workflow), time.perf_counter()

@@ -49,7 +49,7 @@ _NEXT_PROGRAM = "check"
 
 
 class Finding(NamedTuple):
-    """A piece of saved data that does not fit the new classes.
+    """A piece of an actor's saved data that does not fit the actor class against which it was checked.
 
     Attributes:
         subject: the part of the actor that is affected, such as its state, a collection or a run.
@@ -143,7 +143,10 @@ class Check:
                 )
 
     async def end(self) -> None:
-        """Finish the current actor: check its open runs and its pending signals."""
+        """Finish checking one actor, after all parts of its saved data were passed to `add`.
+
+        This checks the actor's unfinished workflow runs, and the signals that those runs have not received yet.
+        """
         for uid, run in self._runs.items():
             self.counts["runs"] += 1
             token = on_doubt.set(partial(self._doubt, f"run {quote(run.id)!r}"))
@@ -316,10 +319,10 @@ class Check:
             replay.close()
 
     async def _check_data(self, subject: str, replay: Replay) -> None:
-        """Replay an open workflow run with the new code, and report saved steps that would now get other arguments.
+        """Replay an unfinished workflow run with the new code, and report saved steps whose arguments would differ.
 
-        A run is paused when its code no longer matches its saved steps. Different arguments may cause such a pause
-        later on. Call this only for a run that passes the first replay with the new code without being paused.
+        The engine pauses a run whose code no longer matches its saved steps. Changed arguments may cause such a pause
+        later on. Call this only if an ordinary replay with the new code has not already paused the run.
         """
         mismatch, is_reached = await foretell(replay)
         if mismatch is not None:

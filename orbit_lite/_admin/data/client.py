@@ -36,7 +36,11 @@ _PIECE = 1 << 18
 
 @asynccontextmanager
 async def _connect(node: Remote) -> AsyncIterator[Channel]:
-    """Open a channel to a node. Raises ConfigurationError if the node's release lacks a method that the block calls."""
+    """Open a channel to a node for the duration of an `async with` block.
+
+    If a gRPC call in the block fails with Unimplemented, the node runs an older release. That error is converted to a
+    ConfigurationError that advises an upgrade.
+    """
     try:
         async with node.connect() as channel:
             yield channel
@@ -216,7 +220,10 @@ async def largest_actors(
 async def _saved(
     node: Remote, types: Sequence[str], progress: Callable[[str], None], *, answers: bool = False
 ) -> AsyncGenerator[Change]:
-    """Yield the saved data of these actor types from a node, part by part. Empty `types` means all types."""
+    """Download the saved data of the actors of these types from a node, and yield it. Empty `types` means all types.
+
+    Each item has one actor's data, or a part of a large actor's data.
+    """
     read, request = 0, lite.ScanSavedRequest(list(types), answers)
     async with _connect(node) as channel:
         async for page in lite.RepairStub(channel).scan_saved(request, timeout=_LONGEST):

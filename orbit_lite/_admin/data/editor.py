@@ -279,10 +279,12 @@ def _look(state: RecordsState, actor: str, edit: Edit) -> _Found:
 
 
 def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
-    """Convert an edit to the `Change` that the journal commits.
+    """Convert an operator's edit of an actor to the `Change` that the journal commits.
 
-    Raises OrbitError if the actor does not have the version `edit.read`. It also raises if the actor has prepared a
-    two-phase commit that is coordinated outside the cluster, and still waits for the outcome.
+    Raises:
+        CommitRefused: the edit expects the actor's record to have the version `edit.read`, but it has another.
+        ClusterError: the actor has prepared a two-phase commit, and still waits for the decision of a coordinator
+            outside the cluster.
     """
     if (prepared := prepared_state(found.state)) is not None:
         raise ClusterError(

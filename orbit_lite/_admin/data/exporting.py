@@ -130,7 +130,10 @@ def exported_chunks(
 def exported_parts(
     journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
 ) -> AsyncGenerator[list[Part], None]:
-    """Yield batches of saved data that include every acknowledged change. The caller must close the generator."""
+    """Yield the saved data of actors in batches, from a snapshot of the store. The caller must close the generator.
+
+    The snapshot includes every change whose commit has been acknowledged.
+    """
     return _in_thread(journal, lambda: _batches(store._snapshot(), types, actors))
 
 

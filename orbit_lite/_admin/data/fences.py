@@ -49,12 +49,12 @@ class Fences:
 
     @asynccontextmanager
     async def around(self, actors: Sequence[str]) -> AsyncIterator[list[int]]:
-        """Pause these actors on all nodes for the duration of the block.
+        """Pause these actors on all nodes for the duration of an `async with` block, in which the caller edits them.
 
         Yields:
-            A list with one item for each actor. When the block claims an actor, that is, takes it over in order to edit
-                it, it stores the actor's new epoch there. After the block, all nodes end that actor's activations with
-                an older epoch.
+            A list for the caller to fill, with one item for each actor. Taking an actor over for an edit gives it a new
+                epoch (activation number), which the caller stores in this list. After the block, each node deactivates
+                the actors that it still has in memory with an older epoch.
 
         Raises:
             ClusterError: a node that may run actors has not confirmed the pause. The block has not run.
@@ -102,9 +102,10 @@ class Fences:
             task.cancel()
 
     async def _tell_others(self, request: lite.HoldRequest, *, is_release: bool, patience: float = LONGEST_HOLD) -> str:
-        """Send `Hold` or `Release` to all other nodes that may run actors, and retry for `patience` seconds.
+        """Ask all other nodes that may run actors to pause the request's actors, or with `is_release` to end the pause.
 
-        Return why a node has not accepted the request, or "" if all have.
+        Failed calls are retried for `patience` seconds. Return an error message about a node that has not accepted the
+        request, or "" if all nodes have accepted it.
         """
         now = asyncio.get_running_loop().time
         deadline, told, problems = now() + patience, set[NodeId](), list[str]()

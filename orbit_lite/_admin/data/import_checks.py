@@ -107,7 +107,7 @@ class Checks:
         return [IndexKey(key.name, key.key) for key in keys] if self._is_forced else keys
 
     def check_end(self) -> None:
-        """Raise ParseError if further parts of the last actor are missing."""
+        """Raise ParseError if the import file has ended in the middle of a large actor, which takes several lines."""
         if self._first is not None:
             raise ParseError(f"part {self._number} of {quote(str(self._first.actor))} is missing")
 

@@ -85,7 +85,10 @@ class Import:
     # ------------------------------------------------------------ before the first commit
 
     async def take(self, data: bytes, *, is_last: bool) -> None:
-        """Check the next bytes of the file, and store their lines in the temporary database."""
+        """Receive the next bytes of the file to import, and validate each complete line in them.
+
+        The lines are kept in a temporary SQLite database until `commit` saves their actors.
+        """
         if not self._line:
             self._checks.saved_types = await RecordsAdministration(self._editor.journal, self._editor.store)._types()
         lines = (self._rest + data).splitlines(keepends=True)
@@ -147,7 +150,7 @@ class Import:
         return actor or ""
 
     def _line_of(self, actor: str) -> int:
-        """Return the line in which an actor begins, or 0."""
+        """Return the number of the import file's line in which an actor's data begins, or 0 if the file lacks it."""
         return sum(line for (line,) in self._spool.execute("SELECT line FROM parts WHERE actor = ?", (actor,)))
 
     async def _note_existing(self, actors: Sequence[tuple[int, str]]) -> None:
@@ -164,10 +167,13 @@ class Import:
                 self._first_existing = self._first_existing or f"the first in line {line}"
 
     async def check(self) -> None:
-        """Make the checks that need the whole file. Call this after the last `take`.
+        """Validate the import file as a whole. Call this after all its bytes were passed to `take`.
 
-        Raises OrbitError if the file is empty or cut off, or if it conflicts with the keys in a unique index. It also
-        raises if an actor in the file already has saved data, unless the import has the flag `replace` or `dry_run`.
+        Raises OrbitError in these cases:
+
+        - The file is empty or cut off.
+        - An actor in the file has the same key in a unique index as a saved actor, or that cannot be ruled out yet.
+        - An actor in the file already has saved data, and the import has neither the flag `replace` nor `dry_run`.
         """
         try:
             if self._start:
@@ -208,7 +214,10 @@ class Import:
                     )
 
     async def _check_unique(self, actor_type: str, index: str) -> None:
-        """Refuse the file if one of its unique keys already belongs to a saved actor outside the file."""
+        """Raise OrbitError if an imported actor would have the same key in a unique index as a saved actor.
+
+        Saved actors that are also in the import file do not count, because the import replaces them.
+        """
         query = "SELECT key, line FROM uniques WHERE type = ? AND name = ? AND key > ? ORDER BY key LIMIT ?"
         last = b""
         while wanted := self._spool.execute(query, (actor_type, index, last, _STEP)).fetchall():
@@ -230,7 +239,7 @@ class Import:
     # ------------------------------------------------------------ commits
 
     async def commit(self, operator: str) -> None:
-        """Commit all actors, in the order of the file."""
+        """Save all actors of the import file in the cluster, in the order in which the file lists them."""
         options = self._options
         flags = " --replace" * options.replace + " --force" * options.force + " --partial" * options.partial
         action = f"import {self._source}{flags}"

@@ -45,9 +45,10 @@ class NewNames:
         self.has_unfinished_children = False
 
     def note_steps(self, part: Change) -> None:
-        """Find the workflow runs in an actor's saved data that have used the renamed job, and remember them.
+        """Remember which workflow runs in an actor's saved data have started the job that is being renamed.
 
-        A run has used the job if one of its steps has launched or run the job, under either the old or the new name.
+        A job is saved as an actor type, so renaming that type renames the job. A run counts if one of its steps has
+        launched or run the job, under either the old or the new name.
         """
         for key, data in part.spaces[STEPS].rows.items() if STEPS in part.spaces else ():
             step = StepRow.read(cast(bytes, data))
@@ -130,7 +131,10 @@ class NewNames:
 
 
 def _step_name(kind: StepKind, job: str) -> str:
-    """Return the name that `child_job` or `launch_job` gives its step."""
+    """Return the name of a workflow step that runs the job `job` as a child, or that launches it independently.
+
+    This is the name that `child_job` or `launch_job` gives the step.
+    """
     return job if kind is StepKind.CHILD else f"launch {job}"[:LONGEST_NAME]
 
 

@@ -83,10 +83,13 @@ def scratch_file() -> Iterator[Path]:
 def export_moment(
     moment: Moment, types: Sequence[str], actors: Sequence[str], out: Path, progress: Progress
 ) -> list[AddressableReference]:
-    """Export actors from a backup, as they were at one point in time. Return the `actors` that the backup lacks.
+    """Write an export of actors from a backup, with the data that they had at one point in time.
 
     Args:
         out: the file to write; a path from `scratch_file`.
+
+    Returns:
+        The actors that were requested in `actors`, but are not in the backup.
     """
     backup = moment.backup
     with closing(RecordsMachine(out.parent / ACTORS)) as machine:

@@ -154,7 +154,9 @@ class RecordsAdministration:
                 await distrust_flags(self._journal)
 
     async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
-        """Make a scheduled call due now. If it fails, it is retried like a new call. Raises OrbitError.
+        """Make an actor's scheduled call due now. Raises OrbitError.
+
+        If that attempt fails, the call is retried in the same way as a newly scheduled call.
 
         Args:
             only_parked: do nothing unless the call is parked, which means that it is no longer being retried.

@@ -163,7 +163,10 @@ class Rename:
         )
 
     async def run(self, session: Session) -> AsyncGenerator[lite.RepairProgress]:
-        """Move all data to the new name, and yield the progress. Call `survey` first. Raises OrbitError."""
+        """Move all saved data of the actor type from its old name to its new name, and yield progress reports.
+
+        Call `survey` first, which checks that the rename is possible. Raises OrbitError.
+        """
         done = lite.RepairProgress()
         for merge in self._merges:
             await merge.run(session)
@@ -330,10 +333,11 @@ class Rename:
     async def _edits(
         self, actors: Sequence[AddressableReference], references: Sequence[_Reference], moved: list[LaterCall]
     ) -> list[Edit]:
-        """Return the edits that put the new name into those `references` that still exist.
+        """Return the edits that replace the old type name with the new name in some scheduled calls and saved rows.
 
         Args:
-            moved: an output list, which is filled with the scheduled calls that the edits move.
+            references: the calls and rows to change. Those that no longer exist are skipped.
+            moved: an output list, which is filled with the scheduled calls that the edits replace.
         """
         moved.clear()
         edits = {

@@ -159,7 +159,11 @@ class Runs(lite.RunsBase):
         return await self.get(_actor(asked), asked.id, asked.limit, asked.before)
 
     async def get(self, actor: AddressableReference, id: str, limit: int, before: bytes) -> lite.GetRunResponse:
-        """Return a run with up to `limit` of its last steps before the cursor `before`. Raises OrbitError."""
+        """Return a workflow run with one page of its steps. Raises OrbitError.
+
+        The page has the latest `limit` steps that come before the cursor `before`, or fewer. With an empty cursor, it
+        ends with the run's last step.
+        """
         run, limit = await self._find(actor, id), min(limit or _PAGE, _PAGE)
         start, end = steps_range(run)
         if before and (end is None or before < end):
@@ -189,7 +193,10 @@ class Runs(lite.RunsBase):
         )
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
-        """Cancel an open run, or resume one that has a problem. Raises OrbitError."""
+        """Cancel a workflow run that has not ended, or resume a run. Raises OrbitError.
+
+        A run can be resumed only if it is paused, is queued, or waits for its child runs.
+        """
         self._check_caller("change runs")
         asked = change_run_request
         actor, id, cancel = _actor(asked), asked.id, asked.cancel

@@ -50,7 +50,10 @@ def count_into(progress: lite.RepairProgress, parts: Sequence[Change]) -> None:
 
 
 async def saved_actors(records: Records, actors: Sequence[AddressableReference]) -> list[SavedActor]:
-    """Return the records of these actors, with every acknowledged change. Raises OrbitError."""
+    """Read the saved records of these actors. Raises OrbitError.
+
+    The records are up to date: they include every change whose commit has been acknowledged.
+    """
     found: list[SavedActor] = []
     while len(found) < len(actors):
         [page] = await records.read([GetActors(actors[len(found) :])], is_fresh=True)

@@ -119,11 +119,12 @@ class Patient:
 
 
 class _Cluster:
-    """The answers of all members, with the queries that several checks share.
+    """The data that `orbit-lite doctor` has collected from all members, with helper methods for its checks.
 
     Attributes:
         examined: the members that answer, each with its measurements.
-        raft: the most up-to-date Raft status of a member that was not removed; the leader's if there is one.
+        raft: the leader's Raft status, or without a leader the most up-to-date status of any member. Members that were
+            removed from the cluster are ignored.
     """
 
     def __init__(self, patients: Sequence[Patient]) -> None:

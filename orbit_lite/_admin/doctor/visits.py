@@ -108,7 +108,11 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
 
 
 async def _examine(channel: Channel, timeout: float) -> Examination:
-    """Ask a node to measure itself. For an older release, return only its identity and problems."""
+    """Ask a node for its description and its measurements, such as the lag of its event loop.
+
+    A node of an older release takes no measurements. The result then has only the node's identity, and the reasons why
+    it is not ready.
+    """
     try:
         return await DiagnosisClient(channel).examine(timeout=timeout)
     except Unimplemented:

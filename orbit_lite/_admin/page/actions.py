@@ -99,7 +99,10 @@ class Browsing:
         self._records = records
 
     async def serve(self, operator: Identity, request: Mapping[str, str]) -> _Document:
-        """Return the answer to an authorized request. Raises OrbitError."""
+        """Answer the admin page's request to list, show or call actors. Raises OrbitError.
+
+        The caller must already have authorized the request.
+        """
         match request:
             case {"do": "types"}:
                 return {"types": await self._records._types()}

@@ -39,7 +39,7 @@ class AdminPort:
         self._state: ServerState | None = None
 
     async def start(self, listener: socket.socket) -> None:
-        """Start serving. The socket closes with the port."""
+        """Start serving HTTP on the socket `listener`. The method `close` later closes that socket, too."""
         need_ssl("the admin port")  # uvicorn imports it
         # Importing uvicorn takes a tenth of a second, which only nodes with this port spend.
         from uvicorn.config import Config  # noqa: PLC0415
@@ -70,7 +70,7 @@ class AdminPort:
         self._server = await create_server(connect, sock=listener, backlog=_BACKLOG)
 
     async def close(self) -> None:
-        """Stop accepting connections, let responses finish, and abort the rest."""
+        """Stop accepting connections, wait a short time for unfinished responses, and then abort all connections."""
         if self._server is None or self._state is None:
             return
         self._server.close()

@@ -87,10 +87,10 @@ class Containment:
             self._debugged_at = time.monotonic()
 
     def note(self, stall: Stall) -> None:
-        """Record a stall that a shard or another member reports.
+        """Record a report from a shard or another member that its event loop is blocked (a *stall*).
 
-        If a shard on a thread of this process exceeds `stall_timeout`, end the process if the settings allow it.
-        Such a shard cannot be ended alone.
+        A shard that runs on a thread of this process cannot be killed by itself. So if such a shard has been blocked
+        for `stall_timeout`, the whole process is ended, provided that the settings allow it.
         """
         self.stalls.note(stall)
         config = self.node.config

@@ -57,7 +57,10 @@ Recipient = tuple[str, Callable[["PooledChannel", Stall, Sequence[AddressableRef
 
 @dataclass(slots=True)
 class _Report:
-    """The watchdog's current knowledge of one stall. Other threads log and send it, so the watchdog never blocks."""
+    """What the watchdog knows so far about one stall, a period in which the event loop is blocked.
+
+    Other threads log this report and send it to its recipients, so that the watchdog's own thread never blocks.
+    """
 
     stall: Stall
     actors: Sequence[AddressableReference] = ()
@@ -66,9 +69,9 @@ class _Report:
 
 @dataclass(eq=False, repr=False)
 class Watchdog:
-    """Watches the event loop of an actor system from another thread, and reports when it is blocked.
+    """Watches the event loop of an actor system from another thread, and reports each period in which it is blocked.
 
-    The callbacks run on other threads, while the loop is blocked.
+    Such a period is called a *stall*. The functions below are called on other threads, while the loop is blocked.
 
     Attributes:
         recipients: returns the endpoints that get the reports of a stall.
@@ -234,7 +237,10 @@ class Watchdog:
 
 
 def _is_same(before: Culprit, line: int, now: Culprit) -> bool:
-    """Return whether two samples of the loop's stack show the same work, or calls of one method stuck at the same line.
+    """Return whether two samples of the event loop's stack show that the same code is still blocking the loop.
+
+    That is the case if both samples are from the same call or callback. It is also the case if they are from two calls
+    of one actor method, and both are at the same line.
 
     Args:
         line: the line that the innermost frame of `before` was running.

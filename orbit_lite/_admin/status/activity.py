@@ -93,7 +93,10 @@ class ActivityClient:
         return _ActivityConverter.from_proto(answer)
 
     async def look(self, after: int = 0, *, timeout: float | None = None) -> tuple[int, str]:
-        """Wait for a state of the cluster whose sequence number exceeds `after`. Return the number and the JSON."""
+        """Return a snapshot of the cluster's state, as (the snapshot's sequence number, its JSON text).
+
+        This waits until the node has a snapshot whose number is greater than `after`.
+        """
         answer = await self._stub.get_overview(lite.GetOverviewRequest(after), timeout=timeout)
         return answer.number, answer.state
 

@@ -65,7 +65,7 @@ class Chronicle:
 
     @property
     def events(self) -> Sequence[Event]:
-        """The last events, the latest first."""
+        """The recent changes in the cluster, such as a new leader, the latest first."""
         return tuple(reversed(self._events))
 
     def note(self, at: float, now: Standing) -> None:

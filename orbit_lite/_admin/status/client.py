@@ -68,7 +68,10 @@ class AdminClient:
         return next(iter(ActorListingConverter.from_proto(answer).actors), None)
 
     async def actor(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorReport:
-        """Return what the cluster knows of an actor. Raises PermissionDenied for remote callers."""
+        """Return a report on an actor: where it is active, its saved state, and its scheduled calls.
+
+        Raises PermissionDenied if this client is on another machine, and the node does not allow that.
+        """
         request = lite.GetActorRequest(AddressableReferenceConverter.to_proto(reference))
         return ActorReportConverter.from_proto(await self._stub.get_actor(request, timeout=timeout))
 
@@ -98,7 +101,10 @@ class AdminClient:
     async def change_call(
         self, reference: AddressableReference, name: str, *, cancel: bool, timeout: float | None = None
     ) -> None:
-        """Cancel a scheduled call, or retry it now. Raises PermissionDenied for remote callers."""
+        """Cancel the actor's scheduled call `name` if `cancel` is true, and otherwise retry that call now.
+
+        Raises PermissionDenied if this client is on another machine, and the node does not allow that.
+        """
         request = lite.ChangeCallRequest(AddressableReferenceConverter.to_proto(reference), name, cancel)
         await self._stub.change_call(request, timeout=timeout)
 
@@ -112,21 +118,34 @@ class AdminClient:
         here: bool = False,
         timeout: float | None = None,
     ) -> TransactionListing:
-        """Return the open transactions, or those that the arguments select; see ListTransactionsRequest."""
+        """Return a list of transactions, by default all that have not ended.
+
+        Args:
+            id: return only the transaction with this id.
+            limit: the most transactions to return. None uses the node's own limit.
+            in_doubt: return only the transactions that wait for a coordinator outside the cluster.
+            resolved: return the transactions that operators have committed or aborted.
+            here: return only the transactions in which the node itself takes part.
+        """
         request = lite.ListTransactionsRequest(id, limit or 0, in_doubt, resolved, here)
         return TransactionListingConverter.from_proto(await self._stub.list_transactions(request, timeout=timeout))
 
     async def resolve(
         self, id: str, *, is_commit: bool, operator: str, reason: str, timeout: float | None = None
     ) -> TransactionView:
-        """Commit or abort a transaction by an operator's decision. Raises PermissionDenied for remote callers."""
+        """Commit or abort the transaction `id`, as an operator has decided.
+
+        Raises PermissionDenied if this client is on another machine, and the node does not allow that.
+        """
         request = lite.ResolveTransactionRequest(id, is_commit, operator, reason)
         return TransactionViewConverter.from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
 
     async def drain(
         self, limit: float | None = None, *, stop: bool = False, timeout: float | None = None
     ) -> DrainSummary:
-        """Drain the node, and wait until the drain has ended. Raises PermissionDenied for remote callers.
+        """Tell the node to accept no new work and to finish its running calls, and wait until it has done so.
+
+        Raises PermissionDenied if this client is on another machine, and the node does not allow that.
 
         Args:
             limit: the seconds that running calls get to finish. None uses the node's own limit.
@@ -145,6 +164,9 @@ class AdminClient:
         return AnnounceResponseConverter.from_proto(answer)
 
     async def announce(self, announcement: Announcement, *, timeout: float | None = None) -> Announcement:
-        """Send this node's identity to the peer, and return the peer's. Raises ClusterError for another cluster."""
+        """Send the calling node's identity to the node behind the channel, and return that node's identity.
+
+        Raises ClusterError if the two nodes belong to different clusters.
+        """
         answer = await self._stub.announce(AnnounceRequestConverter.to_proto(announcement), timeout=timeout)
         return AnnounceResponseConverter.from_proto(answer)

@@ -153,7 +153,7 @@ class Diagnosable(Protocol):
 
     @property
     def events(self) -> Sequence[Event]:
-        """The last events, the oldest first."""
+        """The node's recent events, such as its log lines, the oldest first."""
         ...
 
 
@@ -193,7 +193,7 @@ class DiagnosisService(lite.DiagnosisBase):
         return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
-        """Return the last events."""
+        """Return this node's id and its recent events, such as its log lines."""
         events = [_EventConverter.to_proto(event) for event in self.node.events]
         return lite.ListEventsResponse(self.node_id, events)
 
@@ -213,13 +213,13 @@ class DiagnosisClient:
         return _ExaminationConverter.from_proto(answer)
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:
-        """Return the node's id, and its last events, the oldest first."""
+        """Return the node's id and its recent events, such as its log lines, the oldest first."""
         answer = await self._stub.list_events(lite.ListEventsRequest(), timeout=timeout)
         return quote(answer.node_id), each(fields(answer), "events", _EventConverter.from_proto)
 
 
 async def send_stall(channel: Any, stall: Stall) -> None:
-    """Report a stall to the node behind `channel`. Raises OrbitError."""
+    """Tell the node behind `channel` about a stall, a period in which an event loop is blocked. Raises OrbitError."""
     await lite.DiagnosisStub(channel).note_stall(_StallConverter.to_proto(stall))
 
 

@@ -67,11 +67,14 @@ class Examiner:
 
     @property
     def events(self) -> Sequence[Event]:
-        """The last events, the oldest first."""
+        """The node's recent events, such as its log lines, the oldest first."""
         return self.recorder.events
 
     async def examine(self, *, thoroughly: bool) -> Examination:
-        """Return a description of the node. Concurrent callers share one set of measurements."""
+        """Return a description of the node. With `thoroughly`, also measure the node, and call the other members.
+
+        If such measurements are already under way for another caller, wait for them instead of starting new ones.
+        """
         if not thoroughly:
             return self._examination()
         if self._measuring is None or self._measuring.done():
@@ -176,7 +179,7 @@ class Examiner:
 
 
 async def _loop_lag() -> float:
-    """Return the worst lag of the event loop, in seconds."""
+    """Sleep briefly several times, and return the most seconds by which the event loop ended a sleep too late."""
     loop, worst = asyncio.get_running_loop(), 0.0
     for _ in range(_STEPS):
         due = loop.time() + _STEP
@@ -186,9 +189,10 @@ async def _loop_lag() -> float:
 
 
 def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
-    """Return the seconds that a small write takes to reach the disk, and the disk with the least room.
+    """Time a small test write in a node's data folder, and find the store's disk that has the least room to spare.
 
-    Either value is None if it could not be measured.
+    Return the seconds that the write takes to become durable, and that disk. Either value is None if it could not be
+    measured.
     """
     disks = measure_disks(store_folders(folder)) or measure_disks([folder])
     tightest = min(disks, key=lambda disk: disk.free_bytes - disk.store_bytes, default=None)

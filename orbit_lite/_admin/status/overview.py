@@ -194,7 +194,7 @@ def _load(histories: Sequence[Mapping[int, ActiveSecond]], span: range) -> Json:
 
 
 def _types(members: Sequence[WatchedMember]) -> list[Json]:
-    """Return the active actors by type and node, the most frequent types first."""
+    """Return the number of active actors of each type, in total and on each node. The largest totals come first."""
     found: dict[str, dict[str, Json]] = {}
     totals = Counter[str]()
     for member in members:

@@ -117,7 +117,10 @@ class ClusterWatch:
         return interval
 
     async def _ask(self, member: WatchedMember, timeout: float) -> None:
-        """Fetch the member's activity since the last poll, and align it with this node's clock."""
+        """Fetch a member's activity since the last poll, such as its calls in each second, and store it in `member`.
+
+        The member's clock may differ from this node's, so the times of those seconds are shifted to this node's clock.
+        """
         try:
             if member.view.is_self:
                 activity = self._activity(member.last)

@@ -18,15 +18,15 @@ NEEDS_RESTART = "the node is embedded in a program, and cannot restart itself"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsensusFacts:
-    """A node's state in its cluster's consensus.
+    """The facts about a node's part in Raft that decide whether the node is ready.
 
     Attributes:
-        failure: why the node no longer takes part, or "" if it still does.
-        is_member: the cluster's configuration names the node.
-        was_member: the configuration has named the node before.
+        failure: why the node no longer takes part in Raft, or "" if it still does.
+        is_member: whether the node is in the cluster's current Raft membership.
+        was_member: whether the node has been in that membership before.
         waits: why the node has not joined its cluster yet.
-        lacks: why the node does not have the cluster's state yet.
-        has_leader: some node leads, so a quorum exists.
+        lacks: why the node does not have the cluster's replicated state yet.
+        has_leader: whether the cluster has a leader, and therefore a quorum.
     """
 
     failure: str = ""
@@ -44,10 +44,10 @@ class Facts:
     Attributes:
         refusal: why the other members refuse to let this node join. It is "" if any member accepts the node, or if
             there is no other member.
-        is_late: the event loop has lagged for some time.
+        is_late: whether the event loop has lagged for some time.
         superseded: why the node no longer hosts actors, or "" if it still does.
-        has_lease: the directory lets the node run actors now.
-        records: why the node cannot use the records of durable actors, or "" if it can.
+        has_lease: whether the node may run actors now. The directory, which assigns actors to nodes, grants this lease.
+        records: why the node cannot use the saved data of durable actors, or "" if it can.
         consensus: the node's state in Raft, or None for a node without Raft.
     """
 

@@ -25,7 +25,9 @@ _LATE_IN_A_ROW = 3
 
 
 class Recent:
-    """Records one node's calls, changes in the cluster, and event loop lag, once a second.
+    """Keeps a node's recent history, which it updates once a second.
+
+    The history has the node's calls, the lag of its event loop, and changes in the cluster, such as a new leader.
 
     Args:
         samples: returns the node's current metrics.
@@ -43,7 +45,7 @@ class Recent:
 
     @property
     def lag(self) -> float:
-        """The sustained recent lag of the event loop, in seconds."""
+        """The event loop's lag in seconds, as the smallest of the last few measurements, so that a spike is ignored."""
         return min(self._delays)
 
     @property

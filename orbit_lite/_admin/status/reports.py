@@ -139,7 +139,7 @@ class TransactionListing:
 
 @dataclass(frozen=True, slots=True)
 class DrainSummary:
-    """How many calls ended by themselves during a drain, and how many were cancelled."""
+    """The result of draining a node: how many of its running calls finished in time, and how many were cancelled."""
 
     finished_calls: int
     cancelled_calls: int

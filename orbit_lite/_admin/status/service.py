@@ -221,7 +221,10 @@ class NodeAdminService(lite.NodeAdminBase):
         return lite.DrainResponse(outcome.finished_calls, outcome.cancelled_calls)
 
     async def announce(self, announce_request: lite.AnnounceRequest) -> lite.AnnounceResponse:
-        """Introduce two nodes to each other. Another cluster's node is refused with FAILED_PRECONDITION."""
+        """Register the calling node's identity, and reply with this node's own identity.
+
+        A caller from another cluster is refused with FAILED_PRECONDITION.
+        """
         ours = await self._administration.announce(AnnounceRequestConverter.from_proto(announce_request))
         return AnnounceResponseConverter.to_proto(ours)
 

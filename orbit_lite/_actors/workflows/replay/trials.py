@@ -61,7 +61,10 @@ class _Unknown:
 
     @property  # type: ignore[misc]  # read-only, unlike `object.__class__`
     def __class__(self) -> Any:
-        """The class that the trial chooses for this value, as `isinstance` and `match` see it."""
+        """The class that this placeholder for a step's result pretends to have, for `isinstance` and `match`.
+
+        The trial replay picks a class that the step's return annotation allows, or `_Unknown` itself.
+        """
         return self._choose((self._name, type), [*self._classes, _Unknown])
 
     def _decide(self, *_: object) -> bool:

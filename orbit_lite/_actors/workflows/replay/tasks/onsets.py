@@ -22,14 +22,17 @@ class Onsets:
         self._cancelled: int | None = None
 
     def note(self, error: BaseException, position: int) -> None:
-        """Record the position at which the code gets an exception, unless that exception is recorded already."""
+        """Record when the workflow's code gets an exception, unless that exception is recorded already.
+
+        `position` gives that moment, as a point in the run's sequence of outcomes, such as the results of its steps.
+        """
         self._seen.setdefault(id(error), (position, error))
 
     def note_request(self, position: int) -> None:
-        """Note that the workflow's code requests a step or a wait at this position in the run.
+        """Record the exception that the workflow's code is handling, if any, when the code requests a step or a wait.
 
-        If the code is handling an exception, as in an `except` or `finally` block, record that the exception has
-        appeared by this position.
+        Code handles an exception in an `except` or `finally` block. `position` is the point of the request in the run's
+        sequence of outcomes, such as the results of its steps. The exception has appeared at that point or earlier.
         """
         error = sys.exception()
         if error is None:
@@ -41,9 +44,13 @@ class Onsets:
             self._cancelled = position
 
     def note_cancel(self, position: int) -> None:
-        """Record that a task now gets a cancellation that was postponed while the task was in a cleanup block.
+        """Record that a postponed cancellation is now delivered to a task.
 
-        `position` is the point in the run's sequence of outcomes at which the cancellation was requested.
+        The cancellation was postponed because the task was in a cleanup block, such as `finally`.
+
+        Args:
+            position: when the cancellation was requested, as a point in the run's sequence of outcomes, such as the
+                results of its steps.
         """
         self._cancelled = min(position, self._cancelled or position)
 

@@ -139,8 +139,8 @@ class Task(asyncio.Task[Any]):
         """Cancel the task, or postpone the cancellation until the task has left a cleanup block, such as `finally`.
 
         Workflow code cancels a task in reaction to some outcome, such as a step's result. That outcome may have reached
-        the code with a delay. The cancellation is postponed if the task has entered the cleanup block during that
-        delay; see `defers`.
+        the code with a delay, during which the task has entered a cleanup block. A timely cancellation would not have
+        interrupted that block, so the late cancellation is postponed. See `defers`.
         """
         cause = self._timeline.cause
         if cause is not None and not self.done():
