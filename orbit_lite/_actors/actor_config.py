@@ -71,6 +71,9 @@ class ActorConfig(Config):
     bare values. Both forms are accepted."""
 
     def per_shard(self, count: int) -> ActorConfig:
-        """Return the settings of one of `count` shards, which share the node's limits of actors and workers."""
+        """Return the settings for one shard of a node that has `count` shards.
+
+        The node's limits on active actors and on worker processes are divided among the shards.
+        """
         workers = self.subprocesses and max(1, self.subprocesses // count)
         return replace(self, max_addressables=-(-self.max_addressables // count), subprocesses=workers)

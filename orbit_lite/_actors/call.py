@@ -214,7 +214,7 @@ class ActorCall:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the call waits on this node: for room, in a mailbox, or for a thread."""
+        """Whether the call waits on this node: for an overloaded node to admit it, in a mailbox, or for a thread."""
         if self.stage is SEEKING and self.crowded_until:
             return asyncio.get_running_loop().time() < self.crowded_until
         if self.stage is Stage.CROWDED:
@@ -223,11 +223,17 @@ class ActorCall:
 
     @property
     def needs_cluster(self) -> bool:
-        """Whether the call is waiting on this node until its actor is assigned a node, or a commit is durable."""
+        """Whether the call is on this node, and is waiting for the cluster.
+
+        It waits either for its actor to be assigned to a node, or for a commit to become durable.
+        """
         return self.stage in _BY_CLUSTER and self.away is None
 
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
-        """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
+        """Reset the call, so that its method can run again from the beginning.
+
+        The actor calls that the method makes will get the same ids as in its previous run.
+        """
         self.arguments = arguments
         self.refused = self.nested = self.commit = self.answer = None
         self.stage = Stage.WAITING
@@ -247,7 +253,7 @@ class ActorCall:
         self._cancels = 0 if task is None else task.cancelling()
 
     def end(self) -> None:
-        """Mark the call as ended. Tasks that its method left behind do not belong to it any more."""
+        """Mark the call as ended. Tasks that its method has left running no longer count as part of the call."""
         self.is_over = True
         self.parent = self.caller = self.task = None  # else such tasks could build an endless chain of calls
 
@@ -315,7 +321,7 @@ class ActorCall:
     # ------------------------------------------------------------ threads
 
     def add_job(self, job: Job) -> None:
-        """Note a blocking function that the method has begun."""
+        """Add `job`, a blocking function that the call's method has submitted, to `jobs` until the job is done."""
         self.jobs += (job,)
         job.done.add_done_callback(self._remove_job, context=contextvars.Context())
 
@@ -336,7 +342,10 @@ class ActorCall:
     # ------------------------------------------------------------ an early end
 
     def cut(self, reason: str, kind: type[OrbitError] = DrainingError) -> bool:
-        """End the call with an error of this kind, cancelling a running method. Return False if already ending."""
+        """End the call early with an error of the class `kind`. If the call's method is running, cancel it.
+
+        Return False if the call is already being ended.
+        """
         return self._end(kind, f"was cut off {self.stage.value}: {reason}")
 
     def expire(self) -> None:

@@ -120,7 +120,7 @@ class ActorDefinition:
 
 @dataclass(eq=False, repr=False, slots=True)
 class Catalog:
-    """The types that one node hosts, by their names. Its `ActorRegistry` may add more at any time."""
+    """The actor types that one node hosts, by name. The node's `ActorRegistry` may add more types at any time."""
 
     types: dict[str, ActorDefinition] = field(default_factory=dict)
     #: None for a type without a state.

@@ -296,9 +296,10 @@ class Dispatcher:
                 current_waits.set(None)
 
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
-        """Run a call synchronously and return its JSON result, or return None if it needs `handle`.
+        """Try to run a call synchronously, and return its JSON result. It raises the same errors as `handle`.
 
-        This is the fast path of `calls.at_once`; see `PassingHandler`. It raises as `handle` does.
+        This fast path serves idle, stateless actors; see `calls.at_once` and `PassingHandler`. Return None if it does
+        not apply. The caller must then pass the call to `handle`.
         """
         cell = self._cells.get(reference)
         if cell is None or cell.actor_type.state is not None or self._is_draining or self._gate is not None:
@@ -503,7 +504,7 @@ class Dispatcher:
     # ------------------------------------------------------------ other nodes
 
     async def _send(self, call: ActorCall, node_id: NodeId, sink: _AnySink | None) -> Json:
-        """Send one of the node's own calls to the actor's node."""
+        """Send a call that was made on this node to the node `node_id`, which hosts its actor. Return the result."""
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
         timeout = self._hand_over(call, node_id)
         peer = str(node_id)
@@ -522,7 +523,7 @@ class Dispatcher:
     def _forward(
         self, call: ActorCall, to: Forward, request: InvocationRequest, pass_on: PassOn | None, timeout: float
     ) -> Awaitable[JsonText]:
-        """Forward a peer's call to the actor's node."""
+        """Forward a call that came from another node or a client to the node that hosts its actor."""
         # The attempt differs if the method began here, and yielded to a transaction.
         if pass_on is not None and call.attempt is request.attempt:
             return pass_on(to.node_id, to.attempts, timeout)
@@ -535,7 +536,7 @@ class Dispatcher:
         return self.transactions.others.take_part(to.node_id, request, attempts=to.attempts, timeout=timeout)
 
     def _hand_over(self, call: ActorCall, node_id: NodeId) -> float:
-        """Note that a call goes to another node. Return the seconds that it has left."""
+        """Record that a call is being sent to another node. Return the seconds left until the call's deadline."""
         self._in_flight.hand_over(call, node_id)
         self._note_forward(call.reference, call.method, node_id)
         return call.deadline - self._loop.time()
@@ -617,11 +618,11 @@ class Dispatcher:
         self.stats.method(name).failed(kind, monotonic() - began)
 
     async def _noting(self, request: Awaitable[_Result], call: ActorCall | None = None) -> _Result:
-        """Await a request, and if it fails, note whether an outage of the database has caused that.
+        """Await `request` and return its result. If it fails because of a database outage, record that cause.
 
         Args:
-            request: the request of the running code.
-            call: the actor call that the request makes, if any.
+            request: an operation that the running code has asked for, such as an actor call or a transaction.
+            call: the actor call that `request` makes, if any.
         """
         began = monotonic()
         try:
@@ -698,7 +699,7 @@ class Dispatcher:
         return await self._noting(work)
 
     async def outcome(self, id: str) -> Outcome:
-        """Return how a transaction ended. See `ActorCaller`."""
+        """Return whether the transaction with this id has committed, and its result; see `ActorCaller.outcome`."""
         home = self._home
         if home is not None and home.is_elsewhere():
             return await home.run(partial(self.outcome, id), self.config.invocation_timeout)

@@ -32,7 +32,7 @@ def keyed_id(key: str, method: str, arguments: str) -> str:
 def call_digest(method: str, arguments: str | bytes) -> str:
     """Return a hash of a call's method name and JSON arguments.
 
-    The id of a call with an idempotency key ends with this hash; see `keyed_id`.
+    If a call has an idempotency key, its id ends with this hash; see `keyed_id`.
     """
     return _digest(json.dumps([method, json.loads(arguments)], sort_keys=True))
 

@@ -119,7 +119,7 @@ class Mailbox:
 
     @property
     def following(self) -> ActorCall | None:
-        """The call that has waited longest."""
+        """The call that has waited longest in this mailbox, or None if no call waits."""
         return next(iter(self._waiting), None)
 
     @property
@@ -195,8 +195,10 @@ class Mailbox:
         """Whether this actor could be part of a deadlock that only the deadlock detector can break.
 
         A conflict between transactions needs no detector, because the older transaction aborts the younger. That rule
-        does not help if a running or waiting call belongs to no transaction. Nor does it help if the actor is locked by
-        a transaction that older ones may not abort.
+        does not help in two cases:
+
+        - A running or waiting call of the actor belongs to no transaction.
+        - The actor is locked by a protected transaction, which older transactions may not abort.
         """
         if self.current is not None if self.holder is None else self.holder.id.startswith(PROTECTED):
             return True
@@ -223,20 +225,20 @@ class Mailbox:
         return takewhile(lambda call: _age(call) <= age, self._rivals)
 
     def begin(self) -> None:
-        """Note that activation has begun; `activated` or `close` must follow."""
+        """Record that the actor's activation has begun. Call `activated` if it succeeds, or `close` if it fails."""
         if self.state is not MailboxState.NEW:
             raise self._illegal("begin")
         self.state = MailboxState.ACTIVATING
 
     def activated(self) -> ActorCall | None:
-        """Note that the actor is ready. Return the call whose turn it is, or None if none waits."""
+        """Record that the actor's activation has succeeded. Return the call that may run now, or None if none waits."""
         if self.state is not MailboxState.ACTIVATING:
             raise self._illegal("activated")
         return self._give_turn()
 
     @property
     def running(self) -> tuple[ActorCall, ...]:
-        """The calls that have the turn now."""
+        """The actor's calls that are running now, as opposed to waiting in the mailbox."""
         return () if self.current is None else (self.current, *self._beside)
 
     @property
@@ -293,7 +295,10 @@ class Mailbox:
         return self._give_turn() if self.state is MailboxState.LOCKED else None
 
     def retire(self) -> bool:
-        """Start deactivation; `retired` must follow. Return False if the actor is not idle."""
+        """Record that the actor's deactivation begins. Call `retired` when the deactivation has finished.
+
+        Return False, and change nothing, if the actor is not idle.
+        """
         if self.state is not IDLE:
             return False
         self.state = MailboxState.RETIRING
@@ -311,7 +316,10 @@ class Mailbox:
         self.state = MailboxState.RETIRING
 
     def retired(self, *, must_restart: bool = False) -> bool:
-        """Note that the actor is deactivated. Return whether it restarts, as it does if calls arrived meanwhile."""
+        """Record that the actor's deactivation has finished, and return whether the actor must be activated again.
+
+        It must if calls have arrived during the deactivation, or if `must_restart` is set.
+        """
         if self.state is not MailboxState.RETIRING:
             raise self._illegal("retired")
         self.state = MailboxState.NEW if self._waiting or must_restart else MailboxState.CLOSED
@@ -320,7 +328,7 @@ class Mailbox:
         return self.state is MailboxState.NEW
 
     def close(self) -> list[ActorCall]:
-        """Close after a failed activation. Return the calls that waited, in their order."""
+        """Close the mailbox because the actor's activation has failed. Return the waiting calls, oldest first."""
         if self.state is not MailboxState.ACTIVATING:
             raise self._illegal("close")
         self.state = MailboxState.CLOSED

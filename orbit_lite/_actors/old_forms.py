@@ -20,7 +20,10 @@ _TEXT = frozenset({"str", str(str), "str | None", "Optional[str]", "typing.Optio
 
 
 def give_values(instance: Any, method: str) -> None:
-    """Patch a method of a library object to return parsed values instead of JSON text, as old programs expect."""
+    """Patch an async method of `instance`, so that it returns parsed values instead of JSON text.
+
+    Programs that were written for earlier releases expect parsed values.
+    """
     new = getattr(instance, method)
 
     async def old(*arguments: Any, **named: Any) -> Json:

@@ -107,7 +107,10 @@ def with_wrapped_caller(original: _HasCaller, wrap: Callable[[ActorCaller], Any]
 
 
 def proxied_type(name: str) -> ActorDefinition | None:
-    """Return the newest actor type of this name for which this process has made a proxy, or None."""
+    """Look up an actor type by name, among the types for which this process has made a proxy.
+
+    If several types have that name, return the newest. Return None if no type has it.
+    """
     for proxy in reversed(Proxy.__subclasses__()):
         if proxy._actor_type.name == name:
             return proxy._actor_type
@@ -123,7 +126,7 @@ def invoke_once(
     timeout: float | None,
     key: str,
 ) -> Coroutine[Any, Any, Json]:
-    """Call a method under an idempotency key."""
+    """Call an actor's method with the idempotency key `key`, so that a repeat of the call does not run it again."""
     return caller.invoke(
         reference, method, args, timeout=timeout, keyed_id=keyed_id(key, method, render_arguments(args))
     )

@@ -327,9 +327,10 @@ class ActorAccess:
             keywords: further keyword arguments for the workflow. If the workflow has a parameter with the name of an
                 option above, pass that argument through `functools.partial`.
 
-        Two more keywords are options, unless the workflow takes them as arguments. `after` is a duration or a datetime
-        before which the run does not begin, and holds no slot. `rerun=True` starts another run if that of the `id` has
-        ended.
+        `launch` has two more options, unless the workflow itself takes arguments of these names:
+
+        - `after` delays the run by a duration, or until a datetime. The run holds no queue slot meanwhile.
+        - `rerun=True` starts a new run if the existing run with the same `id` has ended.
         """
         start = launch_of(workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority)
         if isinstance(self, ActorContext) and running_workflow() is not None:

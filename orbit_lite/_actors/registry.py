@@ -225,12 +225,12 @@ class ActorGroup:
     """A group of actor classes, such as `Jobs`. It is accepted wherever a class is, and stands for all its classes."""
 
     def _classes(self) -> list[type]:
-        """Return the group's actor classes, of which there is at least one. Raises ConfigurationError."""
+        """Return the actor classes of this group. Raises ConfigurationError instead of returning an empty list."""
         raise NotImplementedError
 
 
 def classes_in(entries: Iterable[type | ActorGroup]) -> list[type]:
-    """Return the actor classes in `entries`, with each group replaced by its classes. Raises ConfigurationError."""
+    """Flatten a list of actor classes and `ActorGroup`s to a list of actor classes. Raises ConfigurationError."""
     return [cls for entry in entries for cls in (entry._classes() if isinstance(entry, ActorGroup) else [entry])]
 
 
@@ -299,7 +299,10 @@ class ActorRegistry:
         return cast("ActorType | None", self._catalog.types.get(addressable_type))  # only `_add` adds any
 
     def key_kind(self, addressable_type: str) -> KeyKind:
-        """Return how to parse a key of this actor type from text: as its declared key kind, or else as STRING."""
+        """Return the kind of key, such as integer or string, that an actor type declares; STRING if it declares none.
+
+        Use it to parse an actor's key from text.
+        """
         return self._declared_kind(addressable_type) or KeyKind.STRING
 
     def _declared_kind(self, addressable_type: str) -> KeyKind | None:
@@ -355,9 +358,10 @@ def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
 
 
 def _arguments(method: Method, data: Json) -> Sequence[Json]:
-    """Convert the JSON data of a two-phase commit's operation to the arguments of a method.
+    """Convert JSON data to the list of arguments for an actor's method.
 
-    A list gives the arguments in order, and an object gives them by name.
+    The data comes from an operation of a two-phase commit. A JSON list gives the arguments in order, and a JSON object
+    gives them by name.
     """
     if data is None:
         return ()

@@ -94,11 +94,14 @@ class StateType:
 
 
 class StateCodec:
-    """Reads and writes the state of one active actor, and keeps the saved fields that its classes do not know.
+    """Encodes and decodes the state of one active actor.
+
+    A saved state may have fields that the current classes do not declare. The codec keeps these fields, so that they
+    are not lost.
 
     Args:
         states: describes the state's class.
-        has_snapshots: the codec may keep a snapshot of a large state, to see quickly that it has not changed. A
+        has_snapshots: the codec may keep a snapshot of a large state, to see quickly that the state has not changed. A
             snapshot holds a reference to each part of the state.
     """
 
@@ -130,12 +133,12 @@ class StateCodec:
 
     @property
     def has_unknown(self) -> bool:
-        """Whether the codec keeps saved fields that today's classes do not know."""
+        """Whether the saved state had fields that the current classes do not declare. The codec keeps such fields."""
         return bool(self._run.unknown)
 
     @property
     def gaps(self) -> Sequence[Gap]:
-        """The differences that the last `read` has found between the saved objects and today's classes."""
+        """The fields in which the saved state differs from the current classes, as the last `read` has found them."""
         return self._run.gaps
 
     def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:

@@ -65,7 +65,7 @@ def read_step_result(text: str, notes: str, form: Form | None, name: str, stamp:
         notes: the second line, with the details that JSON cannot hold, such as time zones; "" if there is none.
         form: converts JSON to the result's type; None for plain JSON.
         name: what error messages call the result.
-        stamp: says which version of its classes wrote the result.
+        stamp: identifies the version that the result's classes had when the result was saved.
     """
     value = parse_result(text)
     if not notes:

@@ -276,7 +276,7 @@ class ActorSystem(Dispatcher):
         return cell.mailbox.is_idle and ((limit is not None and now - cell.last_used >= limit) or _is_elsewhere(cell))
 
     async def move_out(self) -> int:
-        """End the actors that belong to another node now, each as soon as its calls are done. Return how many."""
+        """Deactivate the actors that now belong to another node, each once its calls are done. Return their number."""
         return await self._population.leave_where(_is_elsewhere)
 
     async def move(self, references: Sequence[AddressableReference]) -> int:
@@ -346,7 +346,10 @@ class ActorSystem(Dispatcher):
         await _check_records([cell for cell in working if cell.durable is not None])
 
     async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
-        """Deactivate durable actors after their running call, and wait for that for at most `limit` seconds."""
+        """Deactivate these durable actors, each as soon as its running call has ended, even if other calls wait.
+
+        Wait at most `limit` seconds for the deactivations to finish.
+        """
         cells = list(filter(None, map(self._cells.get, references)))
         active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
         for cell in cells:
@@ -375,7 +378,10 @@ class ActorSystem(Dispatcher):
             self._ownership.drop_claim(reference)
 
     async def make_room(self) -> int:
-        """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""
+        """Deactivate the least recently used idle actors, to make room for other actors. Return how many.
+
+        One call deactivates up to 1% of the node's maximum number of actors.
+        """
         places = self._shared.places
         resting = (cell for cell in places.idle if not self._workflows.is_working(cell))
         count = max(1, places.limit // 100)
@@ -586,7 +592,10 @@ class ActorSystem(Dispatcher):
 
 
 def threads_of(call: ActorCall) -> Threads | None:
-    """Return the thread pool of the actor system that serves a call; None if this code runs in another event loop."""
+    """Return the thread pool of the actor system that serves a call.
+
+    Return None if the running event loop is not the loop of that actor system.
+    """
     system = cast(ActorSystem, call.owner)
     return system._shared.threads if system._loop is asyncio.get_running_loop() else None
 

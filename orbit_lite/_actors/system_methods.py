@@ -11,7 +11,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class SystemMethods:
-    """Classifies by name the methods that the library adds to actors, such as those that start or await a run."""
+    """Tells from its name what a *system method* does: a method that the library adds to actors for workflows.
+
+    Such a method starts, continues, awaits or stops saved work, such as a workflow run.
+    """
 
     #: The names of the methods by which nodes drive accepted work.
     driving: frozenset[str] = frozenset()
@@ -23,7 +26,7 @@ class SystemMethods:
     stopping: tuple[str, ...] = ()
 
     def only_waits(self, method: str) -> bool:
-        """Return whether the method with this name does nothing but wait for a workflow run, or the like, to end."""
+        """Return whether the method with this name only waits for the end of saved work, such as a workflow run."""
         return method.endswith(self.waiting)
 
     def serves_accepted_work(self, method: str) -> bool:

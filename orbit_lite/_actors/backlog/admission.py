@@ -24,12 +24,12 @@ _MOST_WAITING, _LONG_LINE = 10_000, 100
 
 @dataclass(slots=True)
 class _Line:
-    """The slots of one actor, and the work that waits for them.
+    """The semaphore of one actor: it says which steps and scheduled calls may call the actor now, and which wait.
 
     Attributes:
-        slots: how many pieces of work may go to the actor at once.
-        holders: the work that has a slot, each with the time at which it got the slot.
-        queue: the waiting work, as a heap with the oldest first.
+        slots: how many steps and scheduled calls may call the actor at once.
+        holders: the steps and calls that have a slot, each with the time at which it got the slot.
+        queue: the waiting steps and calls, as a heap with the oldest first.
     """
 
     slots: int
@@ -38,16 +38,17 @@ class _Line:
 
 
 class Admission:
-    """A semaphore for each actor, which limits the steps and scheduled calls that go to the actor at once.
+    """A semaphore for each actor, which limits how many workflow steps and scheduled calls may call the actor at once.
 
-    The number of an actor's slots grows while the actor is quick, and shrinks while it is slow.
+    Each step or call needs one *slot* of that semaphore. An actor gets more slots while it answers quickly, and fewer
+    while it answers slowly.
 
     Args:
-        first: the slots with which an actor begins.
-        most: the most slots of an actor.
+        first: the initial number of slots of each actor.
+        most: the maximum number of slots of each actor.
 
     Attributes:
-        waiting: how many pieces of work wait for a slot of any actor.
+        waiting: how many steps and scheduled calls wait for a slot, summed over all actors.
     """
 
     def __init__(self, first: int, most: int) -> None:
@@ -58,7 +59,7 @@ class Admission:
 
     @property
     def actors(self) -> int:
-        """How many actors have a slot in use."""
+        """The number of actors that are serving at least one admitted step or scheduled call."""
         return len(self._lines)
 
     def try_enter(self, actor: Hashable, who: object) -> bool:
@@ -73,15 +74,17 @@ class Admission:
         return who in line.holders
 
     async def enter(self, actor: Hashable, who: object, since: int) -> None:
-        """Wait for a slot of an actor. `leave` must follow, even if this is cancelled.
+        """Acquire a slot of an actor's semaphore for a workflow step or a scheduled call, and wait if none is free.
+
+        Call `leave` afterwards, even if this wait is cancelled.
 
         Args:
-            actor: the actor to which the work goes.
-            who: identifies the work.
-            since: when the work began. The oldest work gets the next slot.
+            actor: the actor that will be called.
+            who: identifies the step or scheduled call.
+            since: when the step or scheduled call began. The oldest waiter gets the next free slot.
 
         Raises:
-            OverloadedError: too much work waits already, so the caller should come back later.
+            OverloadedError: there are too many waiters already, so the caller should try again later.
         """
         if self.try_enter(actor, who):
             return
@@ -97,12 +100,15 @@ class Admission:
             self.waiting -= 1
 
     def waiting_for(self, actor: Hashable) -> int:
-        """Return how many pieces of work wait for a slot of an actor."""
+        """Return how many workflow steps and scheduled calls are waiting for permission to call an actor."""
         line = self._lines.get(actor)
         return 0 if line is None else len(line.queue)
 
     def leave(self, actor: Hashable, who: object) -> None:
-        """Release the slot that `who` has at an actor, if any, and give it to the oldest waiting work."""
+        """Release the slot of an actor's semaphore that the step or scheduled call `who` holds, if it holds one.
+
+        Free slots go to the oldest waiters.
+        """
         if (line := self._lines.get(actor)) is None or (began := line.holders.pop(who, None)) is None:
             return
         if line.queue:

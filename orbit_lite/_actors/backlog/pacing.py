@@ -30,9 +30,9 @@ _GROUP_SECONDS: Final = 0.2
 
 
 class Strain:
-    """Detects that the event loop is overloaded, by timing its rounds (iterations).
+    """Detects that the event loop is overloaded, by measuring how long its iterations (rounds) take.
 
-    It times only the rounds in which one of its methods is called.
+    An iteration is measured only if `measure` or `is_on` is called during that iteration.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,11 @@ class Strain:
         return asyncio.get_running_loop().time() < self._ends
 
     def measure(self) -> None:
-        """Start to time the event loop's current round, or note that the round has already taken too long."""
+        """Measure how long the event loop's current iteration is taking.
+
+        The first call in an iteration starts the clock. If a later call finds that the iteration has taken too
+        long, the loop counts as overloaded for a while.
+        """
         loop = asyncio.get_running_loop()
         now = loop.time()
         if self._round_began is None:
@@ -79,10 +83,10 @@ class PacedLine:
         self._mean_round = 0.0
 
     async def wait(self, call: ActorCall, patience: float | None = None) -> bool:
-        """Wait for a call's turn. Raises OrbitError if the call is cut off or expires.
+        """Wait until this line lets a call begin. Raises OrbitError if the call is ended early or times out meanwhile.
 
         Returns:
-            False if it has not got its turn within `patience` seconds.
+            True if the call may begin, or False if `patience` seconds have passed first.
         """
         call.enter(Stage.CROWDED)
         self.waiting += 1
@@ -115,7 +119,7 @@ class PacedLine:
             loop.call_soon(self._admit, loop.time(), context=Context())
 
     def _admit(self, round_began: float) -> None:
-        """Let the next waiting calls begin, and start the pause that the calls behind them must wait."""
+        """Wake the next waiting call or group of calls. Then start a pause, during which no further call is woken."""
         loop = asyncio.get_running_loop()
         self._mean_round += _WEIGHT * (min(loop.time() - round_began, _MAX_PAUSE) - self._mean_round)
         places = self._group_size()

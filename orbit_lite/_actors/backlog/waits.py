@@ -212,10 +212,10 @@ class Waits:
         return await detector.probes.ask(probe, next_look - asyncio.get_running_loop().time())
 
     def _extend(self, waiting: list[ActorCall], seconds: float, *, is_counted: bool = False) -> None:
-        """Add `seconds` to the time limits of the waiting calls, and of the calls that wait for them.
+        """Add `seconds` to the time limits of the calls in `waiting`, and of the calls that await their results.
 
-        Also extend the limits of the step or scheduled call itself, unless `is_counted` says that they were extended
-        for this period already.
+        These calls were made for a workflow step or a scheduled call, which has a time limit of its own. That limit is
+        extended too. Pass `is_counted=True` if it has already been extended for the same seconds of waiting.
         """
         if not waiting:
             return

@@ -227,7 +227,10 @@ class Cell:
             self.end_turn(call)
 
     def let_in(self, call: ActorCall) -> bool:
-        """Let a re-entrant call run while the method that caused it waits. Return False if that is not allowed."""
+        """Let a re-entrant call run now, although another method of the actor is running. Return False if it may not.
+
+        A call is re-entrant if the running method is itself waiting for that call, for example through other actors.
+        """
         if not self.actor_type.is_reentrant or not self.mailbox.let_in(call):
             return False
         if not call.take_turn():
@@ -235,7 +238,7 @@ class Cell:
         return True
 
     def let_read(self, call: ActorCall) -> None:
-        """Let read-only calls queued behind a read-only call run concurrently with it."""
+        """If `call` is read-only, let the read-only calls at the front of the mailbox run concurrently with it."""
         while call.is_reading:
             beside = self.mailbox.next_reader()
             if beside is None:

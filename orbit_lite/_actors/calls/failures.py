@@ -56,13 +56,18 @@ def method_failed(
     *,
     run_id: str = "",
 ) -> InvocationFailed:
-    """Return the error that the caller gets for an exception of a method or hook.
+    """Build the error that the caller gets when an actor's method or hook has raised the exception `cause`.
 
-    The error has the full text of an InvocationFailed, of a registered exception, and of the library's errors that
-    tell a programmer what to change. Of any other exception it names only the class, and the rest is logged.
+    The error includes the exception's message in three cases:
+
+    - The exception is an InvocationFailed.
+    - The actor lists the exception's class in `@actor(errors=…)`.
+    - The exception is one of the library's errors that tell a programmer what to change.
+
+    For any other exception, the error names only the class. The details go to the log.
 
     Args:
-        doing: text to put before the class of an unexpected exception.
+        doing: text to put before the class name of an unexpected exception.
         run_id: the run's id for the log, if the method is a workflow.
     """
     name = actor_type.name

@@ -32,7 +32,10 @@ class Fairness:
         self._context = Context()
 
     def is_due(self, loop: asyncio.AbstractEventLoop) -> bool:
-        """Note that a call has ended, and return whether its caller must yield."""
+        """Count a finished actor call, and return whether its caller must now yield to the event loop.
+
+        The caller must yield if the loop's current iteration has run too many calls, or has lasted too long.
+        """
         self._calls += 1
         if self._calls == 1:
             self._since = loop.time()

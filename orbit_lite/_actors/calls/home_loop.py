@@ -49,7 +49,7 @@ class HomeLoop:
         return getattr(self._own, THREAD_ID, None) != get_ident() and asyncio.get_running_loop() is not self._loop
 
     def refusal(self, reason: str) -> ConfigurationError:
-        """Return the error for a call from another event loop that the node's loop cannot take."""
+        """Build the error for a call that was made in another event loop, and cannot be passed to the node's loop."""
         return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", executed=Executed.NO)
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:

@@ -138,7 +138,7 @@ class InFlight:
             self._look_at(call.deadline)
 
     def remove(self, call: ActorCall) -> None:
-        """Forget a finished call."""
+        """Stop tracking a call that has finished, and stop counting its memory against the node's limit."""
         if not call.is_over:
             call.end()
         self._held -= call.size

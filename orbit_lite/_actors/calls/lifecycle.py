@@ -96,10 +96,11 @@ class Lifecycle:
     # ------------------------------------------------------------ activation
 
     def open(self, opener: ActorCall | None) -> None:
-        """Create and activate the instance.
+        """Start to activate the actor: create an instance of its class, and run its `on_activate` hook, if any.
 
         Args:
-            opener: the call that causes the activation, if any. It serves to detect cycles through `on_activate`.
+            opener: the call that causes the activation, if any. It is needed to detect a deadlock in which
+                `on_activate` calls an actor that is waiting for this activation.
         """
         self._mailbox.begin()
         if self._mailbox.is_moving:
@@ -131,9 +132,10 @@ class Lifecycle:
             self._activated()
 
     def close_unused(self) -> None:
-        """Close the cell if its actor was never activated and no call waits for it.
+        """Close the actor's cell (its container on this node) if the actor was never activated, and no call waits.
 
-        Such a cell was made for a call that was then refused, and nothing else would ever close it.
+        This happens when the cell was created for a call, and that call was then refused. Nothing else would ever
+        close such a cell.
         """
         if self._mailbox.state is MailboxState.NEW and not self._mailbox.depth:
             self._mailbox.begin()
@@ -230,7 +232,10 @@ class Lifecycle:
         return self._gone is None and self._shared.hooks.must_stay(self._cell)
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
-        """Return a call that represents the hook, as the parent of all calls that the hook makes."""
+        """Create an `ActorCall` for a hook such as `on_activate`, make it the current call, and return it.
+
+        It becomes the parent of all actor calls that the hook makes.
+        """
         hook = ActorCall(self._shared.caller, self._cell.reference, name, opener)
         hook.enter(Stage.RUNNING)
         current_call.set(hook)
@@ -308,7 +313,11 @@ class Lifecycle:
             self._cell.durable.turns.commits.lose("an operator changes its saved data")
 
     async def check_record(self) -> None:
-        """End the activation if the stored record lacks one of its commits, or was claimed by a later activation."""
+        """Compare the actor in memory with its record in the store, and end the activation if the two disagree.
+
+        They disagree if the record lacks a commit that this activation has made, or if a later activation has taken
+        the record over.
+        """
         if self._mailbox.state is MailboxState.CLOSED:
             return
         durable = self._cell.durable
@@ -318,12 +327,15 @@ class Lifecycle:
             await durable.turns.commits.check_record()
 
     def move(self) -> None:
-        """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
+        """Deactivate the actor once its running call or transaction has ended, so that it can move to another node.
+
+        The calls that wait in its mailbox then raise `Moved`, which makes this node route them again.
+        """
         self._mailbox.is_moving = self._mailbox.holds_readers = True
         self.reactivate()
 
     async def leave(self) -> None:
-        """Deactivate the actor as soon as no call is left, and wait for that."""
+        """Deactivate the actor as soon as it has no running or waiting call. Return once it is deactivated."""
         if self._mailbox.state is MailboxState.CLOSED:
             return
         if self._gone is None:
@@ -332,9 +344,9 @@ class Lifecycle:
         await asyncio.shield(self._gone)
 
     def drop(self) -> None:
-        """End the actor as soon as no method runs, because other nodes may run it now.
+        """Deactivate the actor as soon as none of its methods is running, because another node may host it by now.
 
-        `on_deactivate` is skipped, or cancelled if it runs.
+        The `on_deactivate` hook is skipped. If the hook is running already, it is cancelled.
         """
         self._fate = Fate.DROPPED
         self._close_observer()
@@ -346,15 +358,16 @@ class Lifecycle:
         self.retire()
 
     def end_activation(self) -> None:
-        """End the activation, so that the actor reloads its saved record once no transaction locks it.
+        """Mark a durable actor's state in memory as invalid, which ends its activation.
 
-        This has no effect on an actor without durable state.
+        The actor reloads its saved record as soon as no transaction has it locked. This method has no effect on an
+        actor without durable state.
         """
         if self._cell.durable is not None:
             self._cell.durable.turns.commits.is_alive = False
 
     def lose_activation(self, reason: str) -> None:
-        """Fail the running calls and deactivate the actor, because a commit is lost or a read has failed."""
+        """Fail the actor's running calls and deactivate it, because a commit or a read of its saved data has failed."""
         self._fate = Fate.DROPPED
         if self._mailbox.state is MailboxState.LOCKED:
             self.begin_anew()  # the transaction has read unsaved state, and cannot commit
@@ -366,7 +379,11 @@ class Lifecycle:
     # ------------------------------------------------------------ deactivation
 
     def rest(self) -> None:
-        """Handle an actor that has become idle: deactivate it if that was requested, or else make it evictable."""
+        """Handle an actor that has just become idle.
+
+        Deactivate the actor if its deactivation was requested earlier. Otherwise list it among the idle actors that a
+        full node may evict.
+        """
         if self._gone is not None or (
             self._fate and (self._fate is Fate.DROPPED or not self._cell.epoch or self._cell.may_run())
         ):
@@ -395,7 +412,10 @@ class Lifecycle:
         return self._deactivation is not None
 
     def begin_anew(self) -> None:
-        """End the activation after its last call. The calls that wait get a new activation."""
+        """Deactivate the actor now, even if calls wait in its mailbox. Those calls will run in a new activation.
+
+        Use this when the last call of the current activation has ended.
+        """
         self._cell.last_used = self._cell.loop.time()
         self._mailbox.restart()
         self._wind_up()

@@ -44,7 +44,7 @@ _PLACEMENT_PAUSE = 0.5
 
 
 class Locator:
-    """Finds the local cell or the other node for each call that reaches one node."""
+    """Decides where each call that reaches this node runs: in an actor on this node, or on another node."""
 
     def __init__(self, population: Population) -> None:
         self._population = population
@@ -113,10 +113,10 @@ class Locator:
 
     @contextmanager
     def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:
-        """While the block runs, check regularly whether a transaction's call is waiting for a failover of its actor.
+        """Fail a transaction's call if, during the `with` block, its actor turns out to be waiting for a failover.
 
-        If so, fail the call. The transaction then releases its locks and runs again, instead of keeping the locks
-        during the wait.
+        This is checked at intervals. The failure makes the transaction release its locks and run again. Otherwise it
+        would keep other actors locked during the whole failover.
         """
         loop, ownership = asyncio.get_running_loop(), self._ownership
         timer: asyncio.TimerHandle
@@ -161,7 +161,7 @@ class Locator:
             await self._population.make_room()
 
     async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
-        """Return the node to forward the call to, or None if this node may run the actor now."""
+        """Return the node to which a call must be forwarded, or None if this node may run the call's actor now."""
         reference, ownership = call.reference, self._ownership
         epoch = ownership.epoch_of(reference)
         while True:
@@ -218,9 +218,10 @@ class Locator:
         return self._ownership.expects_host(call.reference.addressable_type, asyncio.get_running_loop().time())
 
     async def _wait_for_host(self, call: ActorCall) -> None:
-        """Wait until some node hosts the call's actor, or no node for its type is expected to return.
+        """Wait until some node hosts the call's actor. Raises OrbitError.
 
-        Raises OrbitError.
+        This is for the time during which all nodes that can host the actor's type are stopped. The wait also ends
+        once none of those nodes is expected to come back.
         """
         late_at = call.late_at
         call.late_at = math.inf  # no queue is to blame, so its time limit runs
@@ -242,7 +243,7 @@ class Locator:
             call.late_at = late_at
 
     async def _end_here(self, cell: Cell, call: ActorCall) -> None:
-        """Deactivate the actor on this node and wait for that, so that it can start again here or elsewhere."""
+        """Deactivate the actor on this node, so that it can start again here or elsewhere. Wait until that is done."""
         call.refuse_circle()
         _log.debug("= %s is to end here", quote(str(cell.reference)))
         call.stage = Stage.MOVING

@@ -18,7 +18,7 @@ __all__ = ["Ownership"]
 
 
 class Ownership:
-    """Knows which actors one node may run."""
+    """Tracks which actors the cluster has assigned to this node, and whether the node may run them now."""
 
     def __init__(self, node_id: NodeId, homes: Homes) -> None:
         self._node_id = node_id
@@ -50,11 +50,12 @@ class Ownership:
         return LeaseExpired(f"node {self._node_id} may not run {name}: the cluster has no word from it")
 
     async def home_of(self, reference: AddressableReference, *, was_forwarded: bool) -> NodeId:
-        """Return the actor's node, and give the actor a home if it has none. Raises OrbitError.
+        """Return the node to which an actor is assigned. If there is none, assign a node first. Raises OrbitError.
 
         Args:
             reference: the actor.
-            was_forwarded: another node believes that the actor lives here, so one of the two may have stale data.
+            was_forwarded: another node has forwarded the call here, and so believes that this node hosts the actor.
+                If this node disagrees, its cached assignment may be stale, and is refreshed.
         """
         await self.release(reference)
         home = await self.homes.resolve_addressable(reference)
@@ -64,11 +65,12 @@ class Ownership:
         return home
 
     def give_up(self, reference: AddressableReference, epoch: int) -> bool:
-        """Note that an actor was deactivated on this node, so that it never runs under this epoch again.
+        """Record that an actor was deactivated on this node, so that it never runs again under `epoch`.
 
-        Return True if this node still owns the actor, and so must call `release`.
+        The epoch is the number under which the cluster has assigned the actor to this node. Call this method right
+        after the deactivation, without an `await` in between.
 
-        Call it in the same step in which the actor ends, without an `await` in between.
+        Return True if the actor is still assigned to this node. The caller must then call `release`.
         """
         if self.homes.epoch_of(reference) != epoch:
             return False  # it is not ours any more, or may not be: we have nothing to give back

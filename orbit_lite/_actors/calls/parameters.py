@@ -44,7 +44,10 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def form_of_parameter(method: Method, name: str) -> Form | None:
-    """Return the JSON converter (`Form`) for a parameter's annotation, if it has one. Raises ConfigurationError."""
+    """Return the `Form` that converts the values of a method's parameter to and from JSON, or None if it has none.
+
+    The form is derived from the parameter's annotation. Raises ConfigurationError.
+    """
     return remembered(method, Method.annotation_form, name, False)
 
 
@@ -171,7 +174,10 @@ def binding_for(method: Method, values: Sequence[Json]) -> Binding:
 
 
 def bind(method: Method, names: Names, count: int) -> Binding:
-    """Assign `count` values with these names to a method's parameters. `Binding.check` must follow.
+    """Work out which parameter of a method gets each of `count` saved arguments.
+
+    `names` are the parameter names that were saved with the arguments. Afterwards, call `check` on the result to
+    find arguments that no parameter accepts.
 
     Raises:
         OrbitError: a required parameter gets no value.

@@ -45,10 +45,12 @@ class Places(Generic[_T]):
         self._next = -math.inf  # when the rate limit admits the next actor
 
     def delay(self, taken: int, now: float, deadline: float) -> float | None:
-        """Return the seconds that a new actor must wait, or None if it would only be admitted after its deadline.
+        """Return how many seconds a call must wait before it may activate another actor on this node.
+
+        Return None if that wait would last until the call's deadline.
 
         Args:
-            taken: the number of actors now.
+            taken: the number of actors that the node has now.
             now: the current time.
             deadline: the call's deadline, on the same clock.
         """
@@ -61,10 +63,10 @@ class Places(Generic[_T]):
         return max(0.0, due - now)
 
     def oldest(self) -> _T | None:
-        """Return the idle actor to evict next: the least recently used one. Return None if none is found.
+        """Return the least recently used idle actor, which is the next to evict. Return None if none is found.
 
-        An actor with background work, such as a running workflow step, is skipped. Evicting it would make that work
-        start again.
+        Actors with background work, such as a running workflow step, are skipped. Evicting such an actor would
+        interrupt that work, and the work would have to be repeated.
         """
         for _ in range(min(len(self.idle), _MOST_SPARED)):
             if not self.is_working(actor := next(iter(self.idle))):

@@ -69,7 +69,11 @@ class Population:
     # ------------------------------------------------------------ starting actors
 
     def open(self, actor_type: ActorDefinition, call: ActorCall) -> Cell | None:
-        """Open a cell for the call's actor. Return None if the node is full; see `make_room`. Raises LeaseExpired."""
+        """Create the cell (the container on this node) for the actor of a call, and return the cell.
+
+        Return None if the node has reached its limit of actors; see `make_room`. Raises LeaseExpired if this node may
+        not run the actor.
+        """
         if len(self.cells) >= self._places.limit:
             # Work that has begun may exceed the limit, because it frees its places only by going on. That does not
             # hold for an actor without an idle timeout, which would keep the extra place.
@@ -151,7 +155,7 @@ class Population:
             _log.debug("= %s is to be released later: %s", quote(str(reference)), error)
 
     async def leave_where(self, is_due: Callable[[Cell], bool]) -> int:
-        """End the actors for which `is_due` is true, each as soon as its calls are done. Return how many."""
+        """Deactivate each actor for which `is_due` returns True, as soon as its calls are done. Return their number."""
         found: list[Cell] = []
         cells = iter(list(self.cells.values()))
         while batch := list(islice(cells, _LOOKED_AT_ONCE)):
@@ -163,7 +167,10 @@ class Population:
         return len(found)
 
     async def retire(self, cells: Iterable[Cell], *, is_stop: bool = False) -> int:
-        """Deactivate idle cells, a bounded number at a time, and wait for their hooks. Return how many."""
+        """Deactivate those of these actors that are idle, and return their number.
+
+        The actors are deactivated in batches. Each batch waits for the `on_deactivate` hooks of its actors.
+        """
         retired = 0
         remaining = iter(cells)
         while batch := list(islice(remaining, HOOKS_AT_ONCE)):

@@ -244,7 +244,11 @@ class Probation:
         return self._records.commit(ChangeSet((), record.id, json.dumps(content), record.begun))
 
     async def _take(self, record: _AttemptRecord, content: dict[str, str]) -> bool:
-        """Save an attempt record. Return False if another attempt has saved a record with the same number first."""
+        """Save a note that an attempt at a call has begun or ended. The call is suspected of crashing nodes.
+
+        The notes of each call are numbered. Return False if another attempt has already saved a note with the number
+        of `record`.
+        """
         try:
             await asyncio.shield(self._leave(record, content))
         except CommitRefused:
@@ -257,7 +261,7 @@ class Probation:
         return True
 
     async def _is_answered(self, call: ActorCall) -> bool:
-        """Return whether the store has an answer from an earlier attempt of the call, so that it need not run again."""
+        """Return whether an earlier attempt at the call has saved its result or error, so that no rerun is needed."""
         return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
 
     async def _objection(
@@ -265,7 +269,7 @@ class Probation:
     ) -> str:
         """Decide whether a call may run again, although its last attempt may have crashed a node.
 
-        That attempt is suspect because the store has a record of its start, but no record that it ended without harm.
+        A crash is suspected because the store has a record that the attempt began, but no record of a harmless end.
 
         Returns:
             The reason for refusing the call, or "" if the call may run.

@@ -40,7 +40,10 @@ def refuse_key(reference: AddressableReference, method: str, *, is_in_transactio
 
 
 class Moved(CommitRefused):
-    """The actor left this node while the call waited. No caller sees this: the node routes the call again."""
+    """Raised in a waiting call when its actor leaves this node.
+
+    Callers never see this error, because the node catches it and routes the call again.
+    """
 
 
 class Forward(NamedTuple):
@@ -62,14 +65,16 @@ def route(
 
     Args:
         reference: the called actor.
-        home: the actor's node, as this node sees it.
+        home: the node to which the actor is assigned, as far as this node knows.
         self_id: this node.
         is_hosted: whether this node knows the actor's type.
-        attempts: how often the request was forwarded before. Peers choose it, so a negative number counts as 0.
+        attempts: how often the request was forwarded before. This number comes from another node, and cannot be
+            trusted. A negative number counts as 0.
 
     Raises:
-        AddressableNotFound: the actor has no home, or its home is here but this node does not know the type. Also, as
-            a retryable error, if the request has been forwarded `MAX_FORWARDS` times.
+        AddressableNotFound: the actor is assigned to no node, or it is assigned to this node but its type is unknown
+            here. The error is also raised, and is then retryable, if the request has already been forwarded
+            `MAX_FORWARDS` times.
     """
     if home == self_id and is_hosted:
         return None

@@ -169,14 +169,21 @@ def _wait_for_threads(cell: Cell, call: ActorCall) -> None:
 
 
 def _after_threads(cell: Cell, call: ActorCall) -> None:
-    """Roll back the actor's state and end a call's turn, once the threads that outlived the call have ended."""
+    """Clean up after a call that has ended while its threads were still running. Call this once they have ended too.
+
+    It rolls back the actor's state, and lets the actor's next call run.
+    """
     if cell.durable is not None:
         cell.durable.turns.background.restore()
     cell.end_turn(call)
 
 
 def _method_for(cell: Cell, call: ActorCall, *, gives_many: bool) -> Method:
-    """Return the method that a call names. Raises InvocationFailed if none fits, or if the call would await itself."""
+    """Look up the actor method that a call names.
+
+    Raises InvocationFailed if there is no such method, or if `gives_many` is wrong about whether the method streams its
+    results. It also raises if the actor is itself waiting for this call, which would be a deadlock.
+    """
     try:
         method = cell.actor_type.methods.get(call.method) or cell.actor_type.method(call.method)
         if method.gives_many is not gives_many:
@@ -193,7 +200,10 @@ def _method_for(cell: Cell, call: ActorCall, *, gives_many: bool) -> Method:
 async def _pour(
     cell: Cell, call: ActorCall, values: Any, give: Callable[[object, str], _Result], sink: Callable[[_Result], Any]
 ) -> None:
-    """Run a streaming method. It produces the next value once the caller has taken the last one."""
+    """Run a streaming method, and pass each value that it yields to `sink`.
+
+    The method produces its next value only once `sink` has accepted the previous value.
+    """
     async with aclosing(values):
         async for value in values:
             result = _result(cell, call, value, give)
@@ -238,7 +248,10 @@ def _result(cell: Cell, call: ActorCall, result: object, give: Callable[[object,
 
 
 def told(cell: Cell, call: ActorCall, error: BaseException) -> OrbitError | None:
-    """Return the error that the caller gets for an exception of the method, or None to re-raise the exception."""
+    """Convert an exception of an actor's method to the error that the method's caller should get.
+
+    Return None if the exception must be re-raised unchanged, such as a KeyboardInterrupt.
+    """
     if isinstance(error, KeyboardInterrupt):
         return None
     if call.was_cut():

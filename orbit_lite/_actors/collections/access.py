@@ -61,10 +61,11 @@ class Access:
         self._is_admitted = True
 
     def admit(self) -> bytes:
-        """Decide whether the running code may see the collection's unsaved changes, and return the header it sees.
+        """Decide whether the running code may see the collection's unsaved changes, and return the collection's header.
 
-        Code that may change the actor sees the unsaved changes, also in the collection's header. Other code sees only
-        what is saved. The decision is valid until the code's next `await`.
+        Code that may change the actor sees the unsaved changes. Other code sees only what is saved. The same rule
+        applies to the returned header, which holds the collection's metadata. The decision is valid until the code's
+        next `await`.
 
         Raises BadState if the header does not fit the collection's declaration.
         """
@@ -78,7 +79,7 @@ class Access:
         return self._buffer.view(self._space, with_pending=self._is_admitted)
 
     def _reader(self) -> Turn | None:
-        """Return the read-only turn to which the running code belongs, if any."""
+        """Return the turn (execution) of the read-only method that is running this code, or None for other code."""
         turn, turns = current_turn.get(), self._turns
         if turn is None or turn.turns is not turns:
             turn = turns.running[0] if turns is not None and turns.running else None
@@ -87,7 +88,10 @@ class Access:
     # ------------------------------------------------------------ writing
 
     def writing(self) -> AbstractContextManager[object]:
-        """Return the lock to hold while changing the collection. Raises OrbitError if the running code may not."""
+        """Return the lock that the caller must hold while it changes the collection.
+
+        Raises OrbitError if the running code may not change the collection now.
+        """
         if (turns := self._turns) is None:
             return self._buffer.lock
         if not turns.admit() or not turns.commits.is_alive:
@@ -127,7 +131,10 @@ class Access:
         self._rows.refuse(rows_problem(rows, 0))
 
     def write(self, change: SpaceChange, values: Sequence[Tracked] = (), dropped: range = range(0)) -> None:
-        """Write a change of rows to the buffer, inside `with writing()`; see `WorkingRows.write`. Raises OrbitError."""
+        """Put a change of the collection's rows into the actor's write buffer. Raises OrbitError.
+
+        Call this inside `with writing()`. `WorkingRows.write` describes the arguments.
+        """
         self._rows.write(self._space, change, values, dropped)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
@@ -271,7 +278,7 @@ class Access:
                 )
 
     async def count(self) -> int:
-        """Return the number of rows."""
+        """Return the number of rows (items) in the collection."""
         page, own = None, dict[str, Tally]()
         while True:
             with self._buffer.lock:
@@ -328,7 +335,12 @@ class Access:
             return tracked.value
 
     def _decode(self, key: bytes, data: bytes) -> tuple[Tracked, bool]:
-        """Decode a row. Return the tracked value, and whether decoding it again is certain to give an equal value."""
+        """Decode the bytes of a row.
+
+        Returns:
+            The value, in a wrapper that detects changes in place, and a flag. The flag is True if decoding the same
+            bytes again is certain to give an equal value.
+        """
         codec = StateCodec(self.declared.values)
         try:
             value, written = codec.begin(data, None)

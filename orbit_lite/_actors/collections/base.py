@@ -27,7 +27,10 @@ _T = TypeVar("_T")
 
 
 class Collection(Declarable):
-    """The base class of `DurableDict` and `DurableList`: a descriptor that binds the collection to an actor."""
+    """The base class of `DurableDict` and `DurableList`.
+
+    It is a descriptor: reading the attribute on an actor instance returns a collection that is bound to that actor.
+    """
 
     #: The advice for each unsupported operation: what to write instead. {0} stands for the collection.
     _INSTEAD: ClassVar[Mapping[str, str]]
@@ -171,11 +174,11 @@ class Collection(Declarable):
     def _change_later(self, form: str, change: Callable[[Self], Coroutine[Any, Any, _T]]) -> Pending[_T]:
         """Return an awaitable for an operation that reads and then changes the collection, such as `pop`.
 
-        If the program never awaits it, the running call of the actor fails.
+        If the program never awaits the result, the actor's running call fails.
 
         Args:
             form: the operation's source text for error messages, with {} in place of the collection.
-            change: does the operation on the collection that it gets.
+            change: an async function that takes the collection, and carries out the operation.
         """
         awaited = self._access().expect_await(form.format(f"self.{self._name}"))
 
@@ -191,7 +194,10 @@ class Collection(Declarable):
 
     @property
     def _orbit_advice(self) -> str:
-        """The advice in the error for a program that tries to return or save the collection itself; see `kind_of`."""
+        """A hint that tells the programmer how to copy the collection's items.
+
+        A program may not return or save the collection itself. If it tries, `kind_of` adds this hint to the error.
+        """
         return self._INSTEAD["copy"].format(f"self.{self._name}")
 
     def __repr__(self) -> str:

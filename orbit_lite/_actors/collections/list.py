@@ -208,7 +208,10 @@ class DurableList(Collection, Generic[_V]):
         return self._read_later("{}.get(position)", get)
 
     def slice(self, start: int | None = None, stop: int | None = None) -> Scan[_V]:
-        """Return the items with start <= position < stop that the list has, for `await` or `async for`."""
+        """Return the items with start <= position < stop, for `async for`, or as a list for `await`.
+
+        Positions that the list does not have are skipped.
+        """
         return self._scan("{}.slice(start, stop)", Access.load, start, stop)
 
     def items(

@@ -73,7 +73,10 @@ class Pending(Coroutine[Any, Any, _T]):
 
     @property
     def _orbit_advice(self) -> str:
-        """The advice in the error for a program that uses or returns this object without `await`; see `kind_of`."""
+        """A hint that tells the programmer to `await` this object.
+
+        If a program uses or returns the object without `await`, `kind_of` adds this hint to the error.
+        """
         return f"write `await {self._text}`"
 
     def _refuse(self, *_: object) -> NoReturn:

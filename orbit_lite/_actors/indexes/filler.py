@@ -93,7 +93,10 @@ class Filler:
             pause = min(2 * pause, _LONGEST_PAUSE)
 
     async def look(self) -> Sequence[Field]:
-        """Ask the store which indexes still lack actors, and return their fields. Raises OrbitError."""
+        """Ask the store which indexes do not list all saved actors yet. Return the fields that these indexes cover.
+
+        Raises OrbitError.
+        """
         if self.unchecked and await self._has_same_origin():
             self.unchecked = []
         fields = self.indexes.fields
@@ -137,15 +140,15 @@ class Filler:
         self.problem = problem
 
     async def _pass(self, unchecked: list[str]) -> bool:
-        """Compute and commit the index keys of all saved actors that are missing from an index, in one pass.
+        """Go once through the saved actors that are missing from an index, and compute and commit their index keys.
 
         Args:
-            unchecked: an empty list, or a list with the name of the version index. That index lists the actors whose
-                states need no upgrade. If its name is given, the pass also verifies the keys of each actor that it does
-                not list.
+            unchecked: an empty list, or a list with the name of the *version index*. That internal index lists the
+                actors whose saved states need no upgrade. If its name is given, the index keys of all other actors are
+                verified as well.
 
         Returns:
-            Whether this node has made progress, or has seen that another node is making progress with the same work.
+            True if this node has added actors to the indexes, or has seen that another node is adding them.
         """
         for field in self.lacked:
             if field not in self._filling:
@@ -200,7 +203,7 @@ class Filler:
         return problem, all(held.get(field.index) in (None, keys.get(field.index)) for field in indexes.fields)
 
     async def _commit(self, change: Change) -> bool:
-        """Commit a change. Return False if the record has changed meanwhile."""
+        """Commit an actor's new index keys. Return False if the actor's saved record has changed since it was read."""
         try:
             await self._records.commit(ChangeSet([change]))
         except CommitRefused as error:
@@ -278,9 +281,9 @@ class ActorKeys:
         self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
 
     def of(self, written: bytes) -> Sequence[IndexKey]:
-        """Return the index keys for a commit of the saved state `written`.
+        """Return the index keys to commit together with `written`, the actor's encoded state.
 
-        The store is asked to check uniqueness only for the values that this commit changes.
+        The key of a unique field asks the store for a uniqueness check only if this commit changes the field's value.
         """
         keys = self._plain(written)
         if not self._indexes.has_unique:
@@ -328,9 +331,9 @@ class ActorKeys:
         self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
 
     def note_refusal(self) -> None:
-        """Handle a change that was rolled back: if the type has a unique index, wake the task that fills indexes.
+        """Wake the task that fills indexes after a change of the actor was rolled back, if the type has a unique index.
 
-        The store may have refused the change because that index still lacks some actors.
+        The reason is that the store may have refused the change because the unique index is still incomplete.
         """
         if self._indexes.has_unique:
             self.filler.wake()

@@ -26,7 +26,7 @@ _KEPT = 60.0
 
 
 def as_spaces(data: bytes) -> str:
-    """Encode bytes as whitespace, so that they can stand before a JSON text without changing its value.
+    """Encode bytes as a string of whitespace. A JSON parser ignores such a string in front of a JSON text.
 
     JSON has four whitespace characters, so each character encodes two bits.
     """
@@ -96,7 +96,7 @@ class Orders:
         self._size = 0
 
     def keep(self, id: str, order: Sorted) -> None:
-        """Cache a query's order for a minute, and evict the oldest orders if the cache is too large."""
+        """Cache the sorted list of a query's matches for a minute. Evict the oldest lists if the cache is too large."""
         self.take(id)
         self._kept[id] = order, asyncio.get_running_loop().call_later(_KEPT, self.take, id, context=Context())
         self._size += order.size
@@ -104,7 +104,7 @@ class Orders:
             self.take(next(iter(self._kept)))
 
     def take(self, id: str) -> Sorted | None:
-        """Remove a query's order from the cache and return it, or return None if it is not there."""
+        """Remove the sorted list of a query's matches from the cache and return it. Return None if it is not cached."""
         if id not in self._kept:
             return None
         order, timer = self._kept.pop(id)

@@ -141,7 +141,7 @@ class Finder(Protocol):
     """Anything that can answer queries: a node, or a client that asks a node."""
 
     async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
-        """Answer a request about saved actors, such as a `Search` with a `Found`. Raises OrbitError.
+        """Answer a request about saved actors. For example, the answer to a `Search` is a `Found`. Raises OrbitError.
 
         Args:
             timeout: seconds to wait, or None for the default.

@@ -79,16 +79,18 @@ class _Range(NamedTuple):
 
 @dataclass(slots=True)
 class _Walk:
-    """The progress of one scan for a query's matches, through a range of one index or through all actors.
+    """The progress of one scan for a query's matches. The scan reads either a range of one index, or all actors.
+
+    A *position* is the value by which an actor is sorted: its index key and its name.
 
     Attributes:
-        range: the part of an index that it reads; None for all saved actors.
-        by: the field whose key gives an actor's position in the result; None if the actor's name alone does.
+        range: the part of an index that the scan reads; None for all saved actors.
+        by: the field by which the result is sorted; None if it is sorted only by the actors' names.
         after: the position after which the next read begins.
         settled: the position up to which the scan has seen all matches.
-        hits: the first matches so far, in order.
+        hits: the matches that sort first among those found so far, in order.
         has_dropped: whether there are more matches than `hits` has room for.
-        order: collects the positions of all matches, for further pages.
+        order: collects the positions of all matches, so that further pages need no new scan.
     """
 
     range: _Range | None
@@ -203,9 +205,10 @@ class PageSearch:
         return walks
 
     def _is_stored_order(self, key: bytes) -> bool:
-        """Return whether the index stores this key in the result's order.
+        """Return whether an index scan finds this key at the right place for the query's sort order.
 
-        An index shortens long keys, so long keys with the same beginning are not in order.
+        That may not be so for a long key. The index stores long keys shortened, and so misorders those that have the
+        same beginning.
         """
         return self._order is None or len(key) <= WHOLE
 
@@ -357,7 +360,10 @@ class PageSearch:
         return key if self._order is not None else shortened(key), actor_to_text(saved.actor)
 
     def _match(self, saved: SavedActor, record: bytes) -> dict[str, bytes] | None:
-        """Return a saved state's keys by field name if the state meets all conditions, or else None."""
+        """Check a saved state against the query's conditions. Return None if it fails a condition.
+
+        Otherwise return the index keys of the fields that the query uses, by field name.
+        """
         try:
             found = self._indexes.keys_in(record, self._fields) if self._fields else []
         except BadState as error:
@@ -403,7 +409,10 @@ class PageSearch:
         self._orders.keep(self._id, order)
 
     async def _recall(self) -> _Result | None:
-        """Return the next page from the query's cached order, or None if none is cached. The states are read anew."""
+        """Build the query's next page from the cached, sorted list of its matches. Return None if no list is cached.
+
+        The cache has no actor states, so these are read from the store again.
+        """
         if (start := self._from) is None or (order := self._orders.take(self._id)) is None:
             return None
         self._is_by_id = order.is_by_id

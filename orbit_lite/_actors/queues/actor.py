@@ -286,10 +286,10 @@ class QueueActor:
         return TicketEvent.BEGIN
 
     async def _check(self, ticket: Ticket) -> None:
-        """Compare a ticket that has a slot with the saved state of its run, and make up for any lost message.
+        """Check a run that holds a slot of this queue against the run's saved row, in case a message was lost.
 
-        If the run no longer has the ticket, free the slot. If the run has begun, count its start. If the run still
-        waits, tell it again that it has a slot.
+        `ticket` is the run's entry in the queue. If the run's row no longer has that ticket, free the slot. If the run
+        has begun, count its start for the rate limits. If the run still waits, tell it again that it has a slot.
         """
         run = await self._saved_run(ticket, ticket.run)
         if run is None or not run.has_ticket(ticket):
@@ -334,5 +334,5 @@ class QueueActor:
         return owner is None or owner.status not in UNDER_WAY
 
     async def _saved_run(self, ticket: Ticket, run_id: str) -> RunRow | None:
-        """Read a run of the ticket's actor from the store, or return None."""
+        """Read the run `run_id` from the store, or return None if it does not exist. `ticket` names the run's actor."""
         return await saved_run(self._turns.records, actor_from_text(ticket.actor), run_id)

@@ -76,7 +76,10 @@ class Batcher:
         self._pending: dict[str, list[_Pending]] = {}
 
     def next_serial(self) -> int:
-        """Return the number of a new ticket, which orders the tickets of one millisecond."""
+        """Return the next serial number for a ticket (a run's entry in a queue).
+
+        The serial number orders tickets that were created in the same millisecond.
+        """
         self._serial += 1
         return self._serial
 
@@ -86,11 +89,15 @@ class Batcher:
         return None if declared is None else limits_of(declared)
 
     def unanswered(self, queue: str) -> int:
-        """Return how many notifications a queue has yet to answer."""
+        """Return how many of this batcher's notifications to a queue have got no reply from the queue yet."""
         return len(self._pending.get(queue, ()))
 
     def notify(self, event: TicketEvent, ticket: Ticket) -> asyncio.Future[Wait]:
-        """Send a ticket's event to its queue. Return a future of the expected wait, which need not be awaited."""
+        """Tell a queue, in the next batch, that a run has entered it, has begun or has ended.
+
+        `ticket` is the run's entry in that queue. The returned future gives the queue's estimate of how long the run
+        will wait for a slot. The caller need not await the future.
+        """
         if ticket.queue not in self._pending:
             self._pending[ticket.queue] = []
             self.spawn(self._send(ticket.queue))

@@ -29,16 +29,16 @@ MAX_PRIORITY: Final = 2**31 - 1
 
 @dataclass(frozen=True)
 class Queue:
-    """Limits how many runs of the workflows with `@workflow(queue=…)` start, in the whole cluster.
+    """Cluster-wide concurrency and rate limits for workflow runs. A workflow uses them with `@workflow(queue=…)`.
 
     A run's key is the `queue_key` that you give to `launch`, such as a customer's id. All runs without a key count as
     one key. Raises ConfigurationError for an invalid limit.
 
     Attributes:
         concurrency: the maximum number of runs that have started, and have neither ended nor paused.
-        concurrency_per_key: the same maximum for the runs of each key.
+        concurrency_per_key: like `concurrency`, but counted separately for each key.
         rate: the maximum number of runs that start in a period, such as "100/1m".
-        rate_per_key: the same maximum for the runs of each key.
+        rate_per_key: like `rate`, but counted separately for each key.
     """
 
     name: str
@@ -104,7 +104,10 @@ def place_of(key: object, priority: object) -> dict[str, Any]:
 
 
 class Limits(TypedDict, total=False):
-    """The fields of a `Queue`, as they are sent and saved. Empty if no node has declared the queue."""
+    """The name and limits of a `Queue`, as a dict that can be sent and saved.
+
+    The dict is empty if no node's code has declared the queue.
+    """
 
     name: str
     concurrency: int | None

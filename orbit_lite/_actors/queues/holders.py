@@ -80,16 +80,20 @@ class IdleLenders:
         return self._needs.get(uid)
 
     def due_needs(self, now: int) -> Iterator[Need]:
-        """Yield the conditions (`Need`) on which waiting child runs depend, in the order in which to try them.
+        """Yield the start conditions (`Need`) of waiting child runs that the queue should check now.
 
-        The order is round-robin. A condition that `postpone` has put off until after `now` is skipped.
+        The conditions come in round-robin order. A condition is skipped if `postpone` has recorded that it cannot be
+        met until after `now`.
         """
         for need in self._by_need:
             if need is not None and self._not_before.get(need, 0) <= now:
                 yield need
 
     def first_with(self, need: Need) -> str:
-        """Of the runs whose first waiting child has the start condition `need`, return the uid added earliest."""
+        """Return the uid of a run whose first waiting child run has the start condition `need`.
+
+        If there are several such runs, choose the run that was added to this collection first.
+        """
         return next(iter(self._by_need[need]))
 
     def postpone(self, need: Need, until: float) -> None:
@@ -116,7 +120,10 @@ class IdleLenders:
 
 
 class Holders:
-    """The tickets that hold a slot of a queue. `in` and `[]` take a ticket's id."""
+    """The runs that hold a slot of one queue, and so count against its concurrency limit.
+
+    Each run is represented by its ticket, its entry in the queue. `in` and `[]` take a ticket's id.
+    """
 
     def __init__(self) -> None:
         self.idle = IdleLenders()
@@ -146,7 +153,7 @@ class Holders:
 
     @property
     def queue_keys(self) -> Iterable[str]:
-        """The queue keys that have a holder."""
+        """The queue keys (such as customers' ids) of the runs that hold a slot of the queue."""
         return self._ids_by_key
 
     def has_run(self, uid: str) -> bool:
@@ -160,7 +167,10 @@ class Holders:
     # ------------------------------------------------------------ changes
 
     def add(self, ticket: Ticket, *, is_starting: bool) -> None:
-        """Give a ticket a slot."""
+        """Record that a run now holds one of the queue's concurrency slots. `ticket` is the run's entry in the queue.
+
+        `is_starting` says that the run does not count against the queue's rate limits yet.
+        """
         self._by_id[ticket.id] = ticket
         self._by_uid[ticket.uid] = max(ticket, self._by_uid.get(ticket.uid, ticket))
         self._ids_by_key.setdefault(ticket.key, set()).add(ticket.id)
@@ -171,7 +181,7 @@ class Holders:
         self._classify(ticket.lender)
 
     def remove(self, ticket_id: str) -> Ticket:
-        """Free the slot of a holder, and return its ticket."""
+        """Record that a run no longer holds a concurrency slot. Return the run's ticket, its entry in the queue."""
         ticket = self._by_id.pop(ticket_id)
         if self._by_uid.get(ticket.uid) == ticket:
             del self._by_uid[ticket.uid]
@@ -240,7 +250,7 @@ class Holders:
         return len(self._by_id) - len(self._lending)
 
     def slots_of(self, key: str) -> int:
-        """Return how many slots of a queue key are in use."""
+        """Return how many concurrency slots are used by the runs with this queue key (such as a customer's id)."""
         ids = self._ids_by_key.get(key, ())
         if not self._lending:
             return len(ids)

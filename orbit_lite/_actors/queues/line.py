@@ -56,7 +56,7 @@ class Grants(NamedTuple):
 
 
 class _Timer(NamedTuple):
-    """A queue key, and the time at which to check again whether its first ticket may start."""
+    """A queue key (such as a customer's id), and the time at which to check again whether its next run may start."""
 
     due: float
     key: str
@@ -82,7 +82,11 @@ class Line:
         self._last_grant_was_lent = False
 
     async def load(self) -> None:
-        """Read the summary, the slot holders and the counts of waiting children into memory."""
+        """Read the queue's saved data into memory.
+
+        That is the queue's counters and settings, the runs that hold a slot, and each run's number of waiting
+        child runs.
+        """
         self.summary = await self._table.get(SUMMARY) or Summary()
         async for child in self._table.scan(CHILDREN):
             self.holders.count_waiting_children(child.value.lender, 1)
@@ -118,16 +122,20 @@ class Line:
     # ------------------------------------------------------------ notifications, which may come twice
 
     async def expect(self, tickets: Iterable[Ticket]) -> None:
-        """Prefetch the rows of these tickets in one read, before their notifications are applied."""
+        """Prefetch the saved rows of these tickets (entries of runs in the queue) with one read of the store.
+
+        Call this before applying a batch of notifications about the tickets. Each would otherwise need its own read.
+        """
         may_wait = [ticket for ticket in tickets if ticket.id not in self.holders]
         if len(may_wait) > 1:
             await self._table.read_ahead([(waiting_in(lane_of(ticket.key)), rank(ticket)) for ticket in may_wait])
 
     async def enter(self, ticket: Ticket) -> None:
-        """Add a ticket to the waiting tickets, unless it holds a slot or waits already.
+        """Make a run wait in the queue, by adding its ticket. Do nothing if the ticket already waits or holds a slot.
 
-        There is one exception for a ticket that waits already. The new copy may name another `lender`, the run whose
-        slot the ticket may share. If only the new lender holds a slot, the new copy replaces the old one.
+        There is one exception. A ticket may name a `lender`, another run whose slot it may share, and a second copy of
+        a waiting ticket may name a different lender. The new copy replaces the old copy if the new lender holds a slot
+        and the old lender does not.
         """
         if ticket.id in self.holders:
             return
@@ -164,7 +172,7 @@ class Line:
         await self.drop(ticket)
 
     async def drop(self, ticket: Ticket) -> None:
-        """Remove a ticket."""
+        """Remove a run's ticket (its entry) from the queue, whether the run is waiting or holds a slot."""
         if ticket.id in self.holders:
             holder = self.holders.remove(ticket.id)
             self._table.delete(HOLDERS, ticket.id)
@@ -236,7 +244,10 @@ class Line:
         return not self.holders.is_full(key, self._slots_per_key)
 
     def _next_start_of_key(self, key: str, starts: list[Starts]) -> float:
-        """Return the earliest time at which the rates let another run with this queue key begin."""
+        """Return the earliest time at which the queue's rate limits let another run with this queue key begin.
+
+        `starts` are the recent starts of runs with that key.
+        """
         starting = self.holders.starting_with(key)
         # A grant to a busy actor holds a share of the queue's rate, so each key leaves half of that to the others.
         if 2 * starting >= self._queue_rate.runs:
@@ -336,10 +347,10 @@ class Line:
         return Grants(granted, self.now)
 
     def _goes_before(self, child: Ticket, other: Ticket) -> bool:
-        """Return whether the ticket `child` should start before the ticket `other`.
+        """Return whether the waiting run `child` should start before the waiting run `other`.
 
-        `child` would share the slot of a run that awaits it, and `other` would take a free slot. So they do not compete
-        for a slot, but they do compete for the starts that the queue's rate limit allows.
+        `child` would share the concurrency slot of a run that awaits it, while `other` would take a free slot. So the
+        two do not compete for a slot. The order still matters, because both count against the queue's rate limit.
         """
         if child.priority == other.priority:  # they take turns
             return not self._last_grant_was_lent

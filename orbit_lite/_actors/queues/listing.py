@@ -60,7 +60,10 @@ async def _first_saved(records: Records, queue: str, *keys: str) -> bytes | None
 
 
 async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:
-    """Return the fields of the message `RunQueue` for each queue that is saved or declared, ordered by name."""
+    """Describe each queue that the store has, or that this node's code declares. The list is sorted by name.
+
+    Each description is a dict with the fields of the protobuf message `RunQueue`.
+    """
     queues = dict.fromkeys(declared, _SavedQueue(Summary(), 0))
     actors = [actor async for actor in _queue_actors(records)]
     saved = await asyncio.gather(*(_read_queue(records, actor) for actor in actors))  # they share their round trips

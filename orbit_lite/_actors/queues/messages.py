@@ -17,7 +17,7 @@ from orbit_lite._actors.runs.links import Ticket
 
 
 class QueueOperation(StrEnum):
-    """The first argument of a call to a queue's actor."""
+    """The operation that a call asks a queue's actor to carry out. It is sent as the call's first argument."""
 
     NOTIFY = "news"
     PAUSE = "pause"
@@ -42,7 +42,7 @@ class TicketEvent(StrEnum):
 
 
 class Notification(NamedTuple):
-    """A message that tells a queue of one event of a run's ticket."""
+    """A message that tells a queue what has happened to one run, for example that the run has begun or ended."""
 
     event: TicketEvent
     ticket: Ticket

@@ -16,7 +16,7 @@ _PARTS: Final = 50
 
 
 class Starts(NamedTuple):
-    """A number of runs that have begun at `time` or shortly before."""
+    """An entry in a rate limit's history: `runs` runs began at `time`, or shortly before it."""
 
     time: int
     runs: int
@@ -46,7 +46,10 @@ class Rate(NamedTuple):
         return cls(*read_rate(text)) if text else _UNLIMITED
 
     def with_start(self, starts: list[Starts], now: int) -> list[Starts]:
-        """Return the list of starts with one more start at `now`, and without the starts that have expired."""
+        """Return a copy of `starts`, the history of run starts, with one more start at `now`.
+
+        Starts that are older than the rate's period are left out.
+        """
         if not self.period:
             return []
         kept = [earlier for earlier in starts if earlier.time + self.period >= now]
@@ -77,7 +80,7 @@ class Rate(NamedTuple):
         return 0
 
     def expiry(self, starts: Starts) -> int:
-        """Return the time from which these starts no longer count against the rate."""
+        """Return the time from which the runs recorded in `starts` no longer count against the rate limit."""
         return starts.time + self.period + 1
 
 

@@ -52,10 +52,11 @@ class Summary:
 
 
 class Holder(NamedTuple):
-    """The saved row of a run that holds a slot of a queue.
+    """The saved row of a run that holds one of a queue's concurrency slots.
 
     Attributes:
-        is_starting: the queue has a rate limit, and the run does not count against that limit yet.
+        is_starting: the run's start has yet to be counted against the queue's rate limit. It is False if the queue has
+            no rate limit.
     """
 
     ticket: Ticket
@@ -130,12 +131,15 @@ class TimedPosition(NamedTuple):
 
 @lru_cache
 def lane_of(key: str) -> str:
-    """Return a queue key's lane: the digest that stands for the queue key in the keys of rows."""
+    """Return the digest of a queue key (such as a customer's id), which is called the key's *lane*.
+
+    The names of saved rows contain the lane instead of the queue key itself.
+    """
     return sha256(key.encode()).hexdigest()[:24]
 
 
 def rank(ticket: Ticket) -> str:
-    """Return the key that orders a waiting ticket: the highest priority first, and then the oldest."""
+    """Return the sort key of a run that waits in a queue. Higher priorities sort first, and then older tickets."""
     return f"{MAX_PRIORITY - ticket.priority:08x}{ticket.id}"
 
 

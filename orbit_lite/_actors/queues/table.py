@@ -161,7 +161,7 @@ class Table:
             page.rows.pop(key, None)
 
     def flush(self) -> None:
-        """Write the buffered changes into the running turn, which commits them."""
+        """Add the buffered row changes to the running call of the queue's actor, so that they commit with that call."""
         rows: dict[bytes, bytes | None] = {}
         for whole_key, value in self._unflushed.items():
             rows[whole_key.encode()] = None if value is None else _ENCODER.encode(value).encode()

@@ -87,7 +87,7 @@ class Row:
 
     @classmethod
     def read(cls, data: bytes) -> Self:
-        """Return a stored row. Raises ClusterError if a newer release has written it."""
+        """Decode a row from its stored bytes. Raises ClusterError if a newer release has written the row."""
         head, *texts = data.decode().split("\n")
         has_added = head.startswith("{", head.find(":") + 1)
         if has_added:

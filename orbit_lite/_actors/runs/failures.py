@@ -24,7 +24,10 @@ MAX_FAILURES: Final = 10
 
 @dataclass(slots=True)
 class Failure(Row):
-    """A failed attempt of a step, or the exception that has ended a run. Times are Unix milliseconds."""
+    """The saved details of an exception that has failed a step's attempt, or a whole workflow run.
+
+    Times are Unix milliseconds.
+    """
 
     TEXTS = ()
     ADDED = frozenset({"node", "exception"})
@@ -74,9 +77,10 @@ def step_failures_prefix(run: RunRow, step: StepRow) -> bytes:
 
 
 def step_failure_key(run: RunRow, step: StepRow, failure: Failure) -> bytes:
-    """Return the row key of a step's failed attempt.
+    """Return the key of the row that stores a failed attempt of a step.
 
-    The first attempt has its own key. Later attempts reuse a fixed ring of keys, so old rows need no deletion.
+    The first attempt has a key of its own. Later attempts cycle through a fixed number of keys. Each new row therefore
+    overwrites an old row, and no row has to be deleted.
     """
     slot = 0 if failure.serial == 1 else 1 + failure.serial % (MAX_FAILURES - 1)
     return step_failures_prefix(run, step) + bytes([slot])

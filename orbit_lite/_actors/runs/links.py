@@ -88,7 +88,7 @@ class ChildRun(NamedTuple):
 
     @property
     def call_name(self) -> str:
-        """The name of the parent's scheduled call that starts, stops or retries the child."""
+        """The name of the call that the parent run schedules in order to start, stop or retry this child run."""
         return f"child {self.id[-32:]}"
 
 
@@ -120,12 +120,12 @@ class Ticket(NamedTuple):
 
     @property
     def since(self) -> int:
-        """When the run has entered the queue."""
+        """The time at which the run entered the queue, in Unix milliseconds."""
         return int(self.id[:12], 16)
 
     @property
     def uid(self) -> str:
-        """The run's uid."""
+        """The unique id of the ticket's run. Unlike the run's ordinary id, it is never reused for another run."""
         return self.id[-16:]
 
     def is_same_stay(self, other: Ticket) -> bool:
@@ -145,12 +145,12 @@ class Ticket(NamedTuple):
 
 
 class MadeCall(NamedTuple):
-    """A call that a failed attempt of a step has made.
+    """An actor call that a workflow step has made during a failed attempt, with the call's result.
 
     Attributes:
-        callee: the actor and the method.
-        digest: the `call_digest` of the arguments.
-        result: as JSON text.
+        callee: the called actor and method.
+        digest: a hash of the call's arguments, from `call_digest`.
+        result: the call's result, as JSON text.
     """
 
     callee: str

@@ -106,7 +106,7 @@ class RunLister:
         self._is_complete: bool | None = None
 
     async def find(self, records: Records, asked: FindRuns) -> RunPage:
-        """Return a page of runs. Raises OrbitError."""
+        """Return one page of the workflow runs that match the filters in `asked`. Raises OrbitError."""
         unknown = {*asked.statuses} - _STATUSES
         if unknown:
             raise ParseError(f"{quote(min(unknown))!r} is no status: there are {', '.join(sorted(_STATUSES))}")
@@ -263,7 +263,7 @@ async def _read_all(sources: Iterable[_Source]) -> AsyncIterator[_Read]:
 
 
 def _batches(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
-    """Split the actors into batches, each of which has about one page of runs at most."""
+    """Split the actors in `sources` into batches. A batch ends at the latest when its actors' runs fill a page."""
     batch = []
     size = 0
     for source in sources:
@@ -322,7 +322,10 @@ def _read_flagged(
 async def _walk(
     records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
 ) -> AsyncIterator[_Read]:
-    """Scan the saved actors, and yield their runs one read at a time. The caller must still filter the runs."""
+    """Scan the saved actors, and yield their workflow runs in batches, one batch for each read of the store.
+
+    The batches may contain runs that do not match `asked`, so the caller must still filter them.
+    """
     space = RUNS if any(status in ENDED for status in wanted) else OPEN
 
     def source(position: _Position, size: int = _PAGE, epoch: int = 0) -> _Source:
@@ -347,7 +350,11 @@ async def _walk(
 async def _actor_pages(
     records: Records, only_type: str, last: AddressableReference | None
 ) -> AsyncIterator[list[SavedActor]]:
-    """Yield the saved actors after `last`, of one type or of all. Types with few actors share a page."""
+    """Yield pages of saved actors, beginning after the actor `last`.
+
+    If `only_type` is not empty, only actors of that type are included. Otherwise one page may have actors of several
+    types.
+    """
     types_after = records._types_after  # noqa: SLF001  # as `_calls_at`
     first_type = only_type if last is None else last.addressable_type
     types = [first_type] if first_type else [*await types_after("", _PAGE)]

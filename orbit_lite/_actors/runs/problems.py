@@ -16,7 +16,7 @@ _RETRYING_STEP: Final = "the step"
 
 
 class Problem(Enum):
-    """The kind of problem that an open run has, as read from its saved message."""
+    """The kind of problem that delays an unfinished run. It is derived from the message in the run's saved row."""
 
     NONE = auto()
     #: A saved value may or may not have had an upgrade. To resume the run is to say that it has.

@@ -48,7 +48,8 @@ class RunView(TypedDict):
     """The part of a run's row that is sent to callers. The fields mean the same as in `RunRow`.
 
     Attributes:
-        is_spreading: the caller's cancellation or termination is saved, but has not reached all descendants yet.
+        is_spreading: the caller has asked to cancel or terminate the run, and that request is saved. But it has not yet
+            reached all of the run's child runs and their descendants.
     """
 
     id: str
@@ -61,7 +62,7 @@ class RunView(TypedDict):
 
 
 class Retry(StrEnum):
-    """How a failed run is retried."""
+    """How a failed workflow run is retried: only if it has not run its cleanup code (CHECKED), or anyway (FORCED)."""
 
     #: Only if it has not cleaned up after its failure.
     CHECKED = "retry"
@@ -69,7 +70,10 @@ class Retry(StrEnum):
 
 
 class KeyUse(StrEnum):
-    """Says that an unfinished step may already have used its idempotency key, the value of `step_key()`."""
+    """A flag on an unfinished step, which says that the step's idempotency key may already have been used.
+
+    That key is the value of `step_key()`.
+    """
 
     #: An attempt has read it, or has called an actor on another node, which may have read it.
     READ = "read"
@@ -179,7 +183,7 @@ class RunRow(Row):
     trace: str = field(default="", kw_only=True, compare=False)
 
     def advance(self, event: RunEvent) -> None:
-        """Go to the next state. Raises KeyError if the event cannot happen in this state."""
+        """Change the run's status according to `event`. Raises KeyError if the current status forbids the event."""
         self.status = RUN_TRANSITIONS[self.status][event]
 
     @property
@@ -194,7 +198,7 @@ class RunRow(Row):
 
     @property
     def waits_for_children(self) -> bool:
-        """Whether the run waits, and has open children."""
+        """Whether the run has the status WAITING, and has child runs that have not ended."""
         if self.status is not RunState.WAITING:
             return False
         # Release 0.2.0 has not saved `children`, but a run must wait for something.
@@ -229,7 +233,7 @@ class RunRow(Row):
         return self.status is not RunState.PAUSED and self.status not in ENDED
 
     def is_launched_by(self, name: str) -> bool:
-        """Return whether a caller of this name is known to have launched the run."""
+        """Return whether the run was launched by the caller whose identity has this name; False if none was saved."""
         return bool(self.launcher) and Identity.parse(self.launcher).name == name
 
     def view(self) -> RunView:
@@ -366,7 +370,7 @@ class StepRow(Row):
 
     @property
     def is_work(self) -> bool:
-        """Whether the row is for a step or a child run, which the code requests by `ActorContext.step`."""
+        """Whether the row records a call of `ActorContext.step`, which has run a function or started a child run."""
         return self.kind in _WORK
 
 

@@ -71,7 +71,7 @@ class ReceivedSignal(NamedTuple):
 
 
 def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
-    """Return the start and the end of the keys of a run's steps."""
+    """Return the range of row keys, as (start, end), under which a run's steps are stored."""
     return _step_key(run.uid, run.first), after(bytes.fromhex(run.uid))
 
 
@@ -118,7 +118,7 @@ class _Space:
 
 
 class _InactiveAccess(Access):
-    """Reads the rows of an actor that is not active."""
+    """Reads an actor's saved rows directly from the store, for use while the actor is not active."""
 
     __slots__ = ("_activation", "_records")
 
@@ -147,7 +147,10 @@ class Spaces:
         self._rows = WorkingRows(self._buffer)
 
     def reader(self, space: str) -> Access:
-        """Return a reader for the rows of a space, which also sees the turn's unsaved writes."""
+        """Return a reader for one of the actor's spaces (named groups of rows).
+
+        The reader also sees the writes of the actor's running call, which are not saved yet.
+        """
         declared = cast(Declared, _Space(space))
         if isinstance(self._source, Turns):
             return Access(declared, self._rows, self._source)
@@ -189,7 +192,7 @@ class RunRows(Spaces):
     # ------------------------------------------------------------ runs
 
     async def run(self, run_id: str) -> RunRow | None:
-        """Return a run, unless there is none or it has expired."""
+        """Return the row of the run with this id, or None if the run never existed or has expired."""
         data = await self.reader(RUNS).get(run_id.encode())
         if data is None:
             return None
@@ -243,7 +246,10 @@ class RunRows(Spaces):
         return await self.run(run_id)
 
     def add(self, run: RunRow) -> None:
-        """Save a new or reopened run as open. The run receives the signals that are sent from now on."""
+        """Save a new run, or an ended run that was reopened, and list it among the actor's unfinished runs.
+
+        The run receives the signals that are sent from now on.
+        """
         run.since = self.inbox.stop
         self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (_count_open(self._buffer) + 1))
         self.write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
@@ -251,7 +257,7 @@ class RunRows(Spaces):
             self.write(KEYS, {key_row(run.key): run.id.encode()})
 
     def save_trace(self, run: RunRow) -> None:
-        """Save the trace of a new run."""
+        """Save the tracing context (`traceparent`) of a new run, in a row of its own."""
         self.write(TRACES, {run.id.encode(): f"{run.uid} {run.trace}".encode()})
 
     def save(self, run: RunRow) -> None:
@@ -276,13 +282,21 @@ class RunRows(Spaces):
             self.save_trace(run)
 
     async def claim_ids(self, run: RunRow) -> AsyncIterator[str]:
-        """Yield the ids of a run's slot requests: the rows that wait for or hold a queue slot for one of its calls."""
+        """Yield the ids of a run's slot requests.
+
+        A run makes a slot request when it directly calls a workflow that has a queue. The request is a row that waits
+        for a slot of that queue, or holds the slot, on behalf of the call.
+        """
         prefix = (run.uid + CLAIM).encode()
         async for key, _ in self.reader(RUNS).scan(prefix, after(prefix)):
             yield key.decode()
 
     def drop_claim(self, claim: RunRow) -> None:
-        """Delete a slot request: the row that stands for a run's call of a queued workflow."""
+        """Delete the row of a slot request.
+
+        A run makes a slot request when it directly calls a workflow that has a queue. The request waits for a slot of
+        that queue on behalf of the call.
+        """
         self.write(RUNS, {claim.id.encode(): None})
 
     async def purge(self, run: RunRow) -> bool:
@@ -350,8 +364,8 @@ class RunRows(Spaces):
     def save_steps(self, run: RunRow, steps: Iterable[tuple[StepRow, StepRow | None]]) -> None:
         """Save several steps of a run.
 
-        `steps` has pairs of a step's new row and its previous row, or None if it had none. Rows are stored by step
-        number. So if a step's number has changed, its previous row is deleted.
+        Each item of `steps` is a pair (new row, previous row). The previous row is None if the step had no row yet.
+        Rows are stored by step number. So if a step's number has changed, its previous row is deleted.
         """
         uid = bytes.fromhex(run.uid)
         rows: dict[bytes, bytes | None] = {}
@@ -362,7 +376,7 @@ class RunRows(Spaces):
         self.write(STEPS, rows)
 
     def drop_step(self, run: RunRow, step: StepRow) -> None:
-        """Delete a step."""
+        """Delete the saved row of one step of a run."""
         self.write(STEPS, {_step_key(run.uid, step.number): None})
 
     # ------------------------------------------------------------ failures
@@ -442,7 +456,7 @@ class RunRows(Spaces):
         self.write(SIGNALS, {_signals_prefix(run.uid, CANCEL) + key_of_position(0): signal.to_bytes()})
 
     async def is_cancelled(self, run: RunRow) -> bool:
-        """Return whether a run has got a cancellation."""
+        """Return whether a run was asked to cancel, whether or not its code has received that request yet."""
         if await self.first_signal(run, CANCEL):
             return True
         return any(row.kind is StepKind.CANCEL for row in await self.steps(run))
@@ -457,5 +471,5 @@ class RunRows(Spaces):
         return ReceivedSignal(key, Signal.read(data))
 
     def take_signal(self, key: bytes) -> None:
-        """Delete a run's copy of a signal."""
+        """Remove a signal from a run's unconsumed signals. `key` is the key of the signal's row."""
         self.write(SIGNALS, {key: None})

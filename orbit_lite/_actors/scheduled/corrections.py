@@ -58,7 +58,7 @@ def plan_for(call: lite.RecordedCall, due: int) -> Plan | None:
 
 
 def unchanged(call: lite.RecordedCall) -> lite.RecordedCallUpdate:
-    """Return an update that leaves a call as it is."""
+    """Return a no-op update for a scheduled call: every field of the update has the call's current value."""
     return lite.RecordedCallUpdate(
         call.number, call.due_ms, next_ms=call.next_ms, at_ms=call.at_ms, attempts=call.attempts, problem=call.problem
     )

@@ -234,7 +234,7 @@ class Deliveries:
                 self._lag = max(0.0, loop.time() - end)
 
     async def _begin_due(self, calls: InvocationHandler) -> float:
-        """Begin the calls that are due. Return the seconds until the next one."""
+        """Start to deliver the scheduled calls that are due. Return the seconds to wait before checking again."""
         if self._missed is None and self._check_clock is not None:
             await self._check_clock()
         now = self._now()
@@ -428,13 +428,16 @@ class Deliveries:
         return {call.number: call_from_proto(call) for _, call in calls}
 
     async def fire(self, number: int, due: int) -> None:
-        """Let a call fall due now. Raises OrbitError. Only programs of earlier releases use this."""
+        """Make the scheduled call with this number due now. Raises OrbitError.
+
+        Only programs that were written for earlier releases use this method.
+        """
         await self._journal.update(lite.RecordedCallUpdate(number=number, due_ms=due, at_ms=self._now()))
 
     async def cancel(self, number: int) -> None:
-        """Remove a call. Raises OrbitError."""
+        """Cancel the scheduled call with this number. Raises OrbitError."""
         await self._journal.update(lite.RecordedCallUpdate(number=number, is_cancelled=True))
 
     def samples(self) -> list[Sample]:
-        """Return the metric of the repeating calls that keep failing."""
+        """Return one metric: the number of repeating scheduled calls that keep failing."""
         return [Sample("orbit_actor_recorded_calls_failing", len(self._failing))]

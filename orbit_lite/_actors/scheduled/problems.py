@@ -39,7 +39,7 @@ class CallProblem(Enum):
 
     @property
     def is_unanswered(self) -> bool:
-        """Whether the last attempt has failed, possibly without any answer from its receiver."""
+        """Whether the scheduled call's last attempt has failed, and the called actor may never have replied to it."""
         return self in (CallProblem.NO_HOST, CallProblem.OTHER)
 
 

@@ -62,10 +62,10 @@ def arguments_for(
 
 
 def write_arguments(binding: Binding, args: Sequence[object], *, is_saved: bool = False) -> str:
-    """Encode the arguments of a scheduled call or a run as JSON text.
+    """Encode the arguments of a scheduled call or a workflow run as JSON text.
 
-    `binding` says to which parameter each value of `args` belongs. With `is_saved`, the text also says which version of
-    its type each argument has; see `arguments_for`.
+    `binding` says to which parameter each value of `args` belongs. With `is_saved`, each argument also gets a stamp,
+    which identifies the version of the argument's class; see `arguments_for`.
     """
     method = binding.method
     values: list[Json] = []
@@ -86,7 +86,7 @@ def write_arguments(binding: Binding, args: Sequence[object], *, is_saved: bool 
 
 
 def check_name(name: object) -> str:
-    """Return the name of a scheduled call. Raises OrbitError if it cannot be saved."""
+    """Validate the name of a scheduled call, and return it. Raises OrbitError unless it is text that can be saved."""
     if not isinstance(name, str):
         raise ParseError(f"the name of a scheduled call is text, not {type(name).__name__}")
     render_json(name, "the name of a scheduled call")
@@ -127,7 +127,10 @@ def first_time(now: int, after: float, at: object, rule: str) -> int:
 
 
 def check_time(due: int) -> int:
-    """Validate a call's due time, and return it, raised to 0 if negative. Raises ParseError after the year 9999."""
+    """Validate a scheduled call's due time, and return it. A negative time becomes 0.
+
+    Raises ParseError if the time is later than the year 9999.
+    """
     if due > _LATEST:
         raise ParseError("a scheduled call is due in the year 9999 at the latest")
     return max(0, due)
@@ -144,7 +147,10 @@ def is_cron(every: str) -> bool:
 
 
 def latest_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
-    """Return a repeat rule's last time between `due` and `now`, or `due` if the rule has no later time by `now`."""
+    """Return the most recent time, up to `now`, at which the repeat rule `every` has fallen due.
+
+    Only times after `due` are considered. If there is no such time, return `due`.
+    """
     if next_time(every, due, due, zone) > now:
         return due
     return due + bisect_right(range(due, now), now, key=lambda time: next_time(every, due, time, zone))

@@ -111,7 +111,10 @@ class Inbox:
 
 
 def _copy_of(error: BaseException) -> BaseException:
-    """Return a copy of an exception, since several subscribers get the same error, and each modifies it."""
+    """Return a copy of an exception for one subscriber.
+
+    Subscribers cannot share one exception object, because each of them modifies the exception that it gets.
+    """
     copy = type(error).__new__(type(error), *error.args)
     copy.args, copy.__cause__ = error.args, error.__cause__
     vars(copy).update(vars(error))
@@ -119,14 +122,17 @@ def _copy_of(error: BaseException) -> BaseException:
 
 
 class Feed(Observer):
-    """Sends the committed events and the drafts of one activation of an actor to its subscribers.
+    """Sends an actor's updates to its subscribers, during one activation of the actor.
+
+    The updates are the actor's committed events, and its drafts: values that are sent without being saved.
 
     Args:
-        commit: the activation's last commit, or None if that is durable already.
-        lose: ends the activation; it gets the reason.
+        commit: a future for the activation's last commit, or None if that commit is durable already.
+        lose: a function that ends the activation. Its argument is the reason.
 
     Attributes:
-        on_change: the functions to call for each change, before it is durable, and when the feed closes.
+        on_change: callbacks that run for each change of the actor, before that change is durable. They also run when
+            the feed closes.
     """
 
     def __init__(
@@ -211,7 +217,7 @@ class Feed(Observer):
                 inbox.put(updates)
 
     def _after(self, commit: asyncio.Future[None] | None, action: Callable[[], None]) -> None:
-        """Call `action` once a commit is durable, and after all actions that were queued earlier."""
+        """Queue `action`, to be called once `commit` is durable. Queued actions are called in their order."""
         self._due.append((commit, action))
         if commit is None or commit.done():
             self._flush()
@@ -303,7 +309,7 @@ class Feed(Observer):
 
 
 def too_old(cursor: str) -> CursorExpired:
-    """Return the error for a cursor whose next event was dropped."""
+    """Build the error for a subscriber's cursor that is too old: the actor has deleted the event that follows it."""
     return CursorExpired(f"the cursor {cursor} is too old: the actor no longer keeps the next event. Start again")
 
 

@@ -148,7 +148,11 @@ class Subscribers:
         return self._watch(place, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
 
     def _check(self, topic: Topic) -> None:
-        """Raise InvocationFailed if this node knows the actor's type, and the topic cannot be subscribed to."""
+        """Raise InvocationFailed if a topic (an actor's events, or a watched method) does not allow subscriptions.
+
+        The actor must be durable, and a watched method must be read-only and return a single value. Nothing is checked
+        if this node does not know the actor's type.
+        """
         actor_type = self._shared.find_type(topic.actor.addressable_type)
         if actor_type is None:
             return

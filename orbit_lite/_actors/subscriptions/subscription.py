@@ -159,7 +159,10 @@ class _Reader:
         _wake(self._waiter)
 
     async def wait(self) -> bool:
-        """Wait for updates. Return False at the end, or raise the error that ended them."""
+        """Wait until updates are available, and return True.
+
+        If the subscription has ended instead, return False. If it has failed, raise its error.
+        """
         if self._waiter is not None:
             raise RuntimeError("another task waits for this subscription: give each its own")
         while not self.updates:

@@ -84,7 +84,7 @@ class StepJobs:
 
 
 class Lane(enum.Enum):
-    """The kind of work that a job does. Each lane has its own share of threads."""
+    """A category of blocking work in the thread pool. Each category has its own share of the pool's threads."""
 
     CALLER = enum.auto()
     BACKGROUND = enum.auto()  # a `@blocking` method for a step or a scheduled call: it keeps its actor busy
@@ -160,19 +160,19 @@ class Job:
         return self.is_abandoned and self.lane is Lane.STEP
 
     def begin_wait(self) -> None:
-        """Note that the job waits for a thread."""
+        """Mark the job as waiting for a free thread. If it belongs to a step, this may pause the step's timeout."""
         self.is_queued = True
         if self.step is not None:
             self.step.update_limit(self.loop.time())
 
     def end_wait(self) -> None:
-        """Note that the job no longer waits for a thread."""
+        """Mark the job as no longer waiting for a thread. For a step's job, this may resume the step's timeout."""
         self.is_queued = False
         if self.step is not None:
             self.step.update_limit(self.loop.time())
 
     def finish(self) -> None:
-        """Note that the thread has left the function, or will never enter it."""
+        """Mark the job as done, and wake its waiters. Call this when its function has ended, or will never start."""
         if self.step is not None:
             self.step.jobs.remove(self)
         self.end_wait()
@@ -181,7 +181,7 @@ class Job:
             self.released.set_result(None)
 
     def run(self) -> None:
-        """Run the function in this thread."""
+        """Run the job's function in the calling thread, and store its return value or exception for `result`."""
         work, self._work = self._work, None  # its context would keep the turn alive
         self._cpu_at_start = time.thread_time()
         self.thread = threading.get_ident()
@@ -205,7 +205,7 @@ class Job:
         return None
 
     def fail(self, error: BaseException) -> None:
-        """Store an error for `result` to raise."""
+        """Store an exception as the job's outcome. The method `result` will raise it."""
         self._work, self._error = None, error
 
     def result(self) -> Any:
@@ -216,7 +216,10 @@ class Job:
         return self._result
 
     def abandon(self) -> None:
-        """Give up a job for which nobody waits any more: cancel its actor calls, and refuse further calls."""
+        """Give up this job, because nobody waits for its result any more.
+
+        The actor calls that the job's thread is making are cancelled, and its further actor calls are refused.
+        """
         if self.is_abandoned or self.done.done():
             return
         self.is_abandoned = True
@@ -257,9 +260,9 @@ class Job:
 
 @contextmanager
 def still_waiting() -> Iterator[None]:
-    """Count the time in this block as time spent waiting for a thread, which pauses the step's timeout.
+    """Count the time in this `with` block as if the current job were still waiting for a free thread.
 
-    Use it only in a function that the thread pool is running.
+    A workflow step's timeout is paused during such a wait. Use this only in a function that the thread pool is running.
     """
     job = cast(Job, current_job.get())
     job.loop.call_soon_threadsafe(job.begin_wait, context=Context())

@@ -81,7 +81,7 @@ class Pace:
         return max(1, 2 * self._tried[job.kind])
 
     def note(self, job: Job, *, is_working: bool) -> None:
-        """Note that a job's thread works, or no longer does."""
+        """Add a job to the jobs whose threads are working now, or remove it if `is_working` is False."""
         if not self.is_on or job.lane is Lane.WORKER:
             return
         if not is_working:
@@ -93,7 +93,7 @@ class Pace:
             self._look_later(job.loop)
 
     def close(self) -> None:
-        """Stop measuring, and allow every start from now on."""
+        """Stop measuring the event loop's delays, and let every job start on a thread from now on."""
         self.is_on = False
         if self._timer is not None:
             self._timer.cancel()
@@ -122,7 +122,11 @@ class Pace:
             self._on_look()
 
     def _blame(self, delay: float) -> None:
-        """Throttle the kinds of jobs that used CPU while the loop was late. After a long delay, log the busiest job."""
+        """Find the jobs that have used CPU while the event loop was delayed, and start fewer jobs like them.
+
+        Jobs are alike if they run the same actor method or step function. If `delay` is long, also log a warning that
+        names the job with the most CPU time.
+        """
         computed: dict[Job, float] = {}
         for job, before in self._recent.items():
             total = job.cpu_time()

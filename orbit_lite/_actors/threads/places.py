@@ -46,14 +46,17 @@ class Places:
         return [*self._nested, *(job for line in self._lines.values() for job in line)]
 
     def add(self, job: Job, *, is_nested: bool) -> None:
-        """Put a job in line for a thread. A nested job, for which another job's thread waits, goes first."""
+        """Add a job to the jobs that wait for a thread.
+
+        `is_nested` says that the thread of another job is blocked until this job ends. Such a job gets a thread first.
+        """
         if is_nested:
             self._nested[job] = None
         else:
             self._lines.setdefault(job.kind, OrderedDict())[job] = next(self._serials)
 
     def remove(self, job: Job) -> None:
-        """Take a job out of the line, if it waits there."""
+        """Remove a job from the jobs that wait for a thread. Do nothing if it is not among them."""
         self._nested.pop(job, None)
         line = self._lines.get(job.kind)
         if line is not None:
@@ -62,7 +65,9 @@ class Places:
                 del self._lines[job.kind]
 
     def take_next(self, is_in_pace: Callable[[Job], bool], new: Job | None) -> Job | None:
-        """Remove and return a waiting job that may have a thread now, or return None.
+        """Choose the next waiting job that may start on a thread now, remove it from the waiting jobs, and return it.
+
+        Return None if no job may start now.
 
         Args:
             is_in_pace: returns whether a job may start without delaying the event loop.

@@ -41,7 +41,10 @@ busy_loops: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDicti
 
 
 def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether a thread works for this loop now, so that virtual time must not jump."""
+    """Return whether a pool thread is running a function on behalf of this event loop.
+
+    A test loop with a virtual clock must not skip ahead in time while that is so.
+    """
     return loop in busy_loops.values()
 
 
@@ -74,7 +77,7 @@ class Threads:
     def submit(
         self, call: object, function: Callable[[], Any], lane: Lane, may_begin: Callable[[], bool] | None = None
     ) -> Job:
-        """Run a function as soon as a thread is free."""
+        """Queue a function to run on a pool thread as soon as one is free. Return the `Job` that tracks it."""
         outer = current_job.get()
         job = Job(self.withdraw, self.update, call=call, function=function, lane=lane, may_begin=may_begin)
         places = self._lanes[lane]
@@ -85,7 +88,10 @@ class Threads:
         return job
 
     def withdraw(self, job: Job) -> bool:
-        """Remove an abandoned job from the line. Return False if it has already started, and so runs on."""
+        """Remove an abandoned job from the jobs that wait for a thread, and return True.
+
+        Return False if the job has already started. Its thread then keeps running.
+        """
         self._lanes[job.lane].remove(job)
         if job not in self._started:
             return True
@@ -129,9 +135,9 @@ class Threads:
         self._lanes[Lane.WORKER].is_paused = True
 
     def dismiss_steps(self) -> None:
-        """Abandon the workflow steps that wait for a thread, and undo `pause_steps`.
+        """Abandon the jobs of workflow steps that are waiting for a thread, and undo `pause_steps`.
 
-        A step that is submitted later begins if its `may_begin` allows it.
+        A step's job that is submitted later may get a thread again, if its callback `may_begin` returns True.
         """
         for places in self._lanes.values():
             places.is_paused = False
@@ -239,7 +245,7 @@ class Threads:
             await asyncio.wait(late, timeout=timeout)
 
     def close(self) -> None:
-        """End each thread as soon as it is idle."""
+        """Shut the pool down: each of its threads exits as soon as it is idle."""
         self._is_closed = True
         self.pace.close()
         if self.workers is not None:

@@ -39,7 +39,10 @@ def is_abandoned(error: BaseException) -> bool:
 
 
 class State(enum.StrEnum):
-    """The state of one attempt of a transaction. WOUNDED means that it was stopped for an older transaction."""
+    """The state of one attempt of a transaction.
+
+    WOUNDED means that the attempt was aborted because an older transaction needed one of its locks.
+    """
 
     RUNNING = "running"
     WOUNDED = "wounded"
@@ -97,7 +100,7 @@ class Coordinator:
 
     @property
     def actors(self) -> tuple[AddressableReference, ...]:
-        """The durable actors that are known to take part in the attempt."""
+        """The durable actors that this attempt of the transaction has locked, as far as their nodes have reported."""
         return tuple(self._held)
 
     @property
@@ -121,7 +124,10 @@ class Coordinator:
     # ------------------------------------------------------------ calls
 
     def begin_call(self) -> None:
-        """Note that a call starts; `end_call` must follow. Raises TransactionAborted if the attempt cannot commit."""
+        """Record that the transaction begins an actor call. Call `end_call` when that call has ended.
+
+        Raises TransactionAborted if this attempt of the transaction can no longer commit.
+        """
         if not self.is_running:
             raise self.refusal()
         self._open_calls += 1
@@ -175,16 +181,16 @@ class Coordinator:
             self._held[change.actor] = held
 
     def begin_nested(self, transaction: str, begun: int) -> Outcome:
-        """Begin a nested transaction, unless this attempt has already completed one with the same id.
+        """Begin the nested transaction with the id `transaction`, unless this attempt has already completed it.
 
-        The caller has checked that the id has not committed in the cluster.
+        The caller must first have checked that no transaction with this id has committed in the cluster.
 
         Returns:
             A committed outcome with the earlier result, if this attempt has already completed the nested transaction.
             Otherwise an outcome that is not committed, which tells the caller to run the nested transaction.
 
         Raises:
-            TransactionAborted: the attempt cannot commit.
+            TransactionAborted: this attempt of the enclosing transaction can no longer commit.
         """
         known = self.nested.get(transaction)
         if known is not None and not known.result:
@@ -218,13 +224,15 @@ class Coordinator:
         return True
 
     def propose(self, result: str) -> ChangeSet:
-        """Move the attempt to PROPOSED, and return the changes that the log must commit.
+        """Begin the commit of the transaction's attempt, and return the changes to send to the replicated log.
+
+        The attempt's state becomes PROPOSED.
 
         Args:
             result: the result of the transaction's function, as JSON text.
 
         Raises:
-            TransactionAborted: the attempt cannot commit. `give_up` must follow.
+            TransactionAborted: the attempt cannot commit. The caller must then call `give_up`.
         """
         if not self.is_running:
             raise self.refusal()
@@ -241,13 +249,16 @@ class Coordinator:
         return proposal
 
     def give_up(self) -> bool:
-        """End the attempt without a commit. Return whether its actors' nodes must be told to roll back."""
+        """End this attempt of the transaction without a commit.
+
+        Return True if the caller must tell the nodes of the locked actors to roll back.
+        """
         must_tell = self.state is State.RUNNING
         self._advance(Signal.GIVE_UP)
         return must_tell
 
     def decide(self, *, is_committed: bool) -> None:
-        """Record whether the log has committed or refused the attempt's changes."""
+        """Record whether the replicated log has committed or refused the changes of this attempt of the transaction."""
         self._advance(Signal.ACCEPTED if is_committed else Signal.REFUSED)
 
     def spoil(self, flaw: str) -> None:

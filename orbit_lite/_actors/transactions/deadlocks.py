@@ -127,7 +127,7 @@ class DeadlockDetector:
     # ------------------------------------------------------------ actors that may be stuck
 
     def watch(self, actor: Cell, call: ActorCall) -> None:
-        """Watch an actor when a call starts waiting for it."""
+        """Start to check an actor for deadlocks at intervals, because `call` has begun to wait in its mailbox."""
         call.waits_since = time.time()
         if actor not in self._looks:
             self._looks[actor] = _Look(None)
@@ -175,7 +175,10 @@ class DeadlockDetector:
             look.is_searched = False
 
     def end_victim(self, cycle: Trail) -> None:
-        """Fail the call chosen to break a cycle, if it waits on this node and belongs to no transaction."""
+        """Break a deadlock cycle by failing one of its calls, which `victim_of` chooses.
+
+        Do nothing if that call waits on another node, or belongs to a transaction.
+        """
         victim = victim_of(cycle)
         if victim.node_id != self.node_id or victim.transaction is not None:
             return
@@ -220,9 +223,10 @@ class DeadlockDetector:
         self._known = None
 
     async def _after(self, whom: ActorCall | TransactionContext | str, trail: Trail) -> Trail | None:
-        """Continue a deadlock search at each call that belongs to `whom`: a running call, a transaction or a call id.
+        """Continue a deadlock search at the calls that `whom` selects. Return the first cycle found, or None.
 
-        Return the first cycle that is found, or None.
+        A running call selects the calls that it has made. A transaction selects its calls. A string selects the calls
+        with that id.
         """
         for nested in self._calls_of(whom):
             is_of_task = nested.caller is whom and nested.parent is None
@@ -273,9 +277,9 @@ class DeadlockDetector:
         return None  # calls that a transaction's methods await belong to it, too
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
-        """Continue another node's search for deadlocks at a call sent here. Return the cycle, if any.
+        """Continue a deadlock search of another node, at a call that was sent to this node. Return the cycle, if any.
 
-        Raises OrbitError if a further node does not answer.
+        The search may go on to a third node. Raises OrbitError if that node does not answer.
         """
         cycle = await self._after(call_id, trail)
         if cycle is not None:
@@ -295,10 +299,10 @@ class DeadlockDetector:
         return cycle
 
     def waits_here(self, call: ActorCall) -> bool:
-        """Return whether a call is waiting on this node, and can expect that wait to end.
+        """Return whether a call is waiting on this node, and is not suspected of being deadlocked.
 
-        A step's call gets more time while this is True. So the result is False for a call that may be deadlocked: its
-        time limit must expire to end the deadlock.
+        While the result is True, the call of a workflow step gets its time limit extended. A deadlocked call must get
+        no extension, because its timeout may be the only thing that ends the deadlock.
         """
         if self._waits_for_cluster(call):
             return True

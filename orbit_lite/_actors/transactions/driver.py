@@ -86,14 +86,17 @@ AfterCommit = Callable[[ChangeSet], Sequence[Callable[[float], Awaitable[None]]]
 
 
 class Transactions:
-    """The transactions of one node: the attempts that it coordinates, and the locks on its actors.
+    """Manages the transactions of one node.
+
+    It coordinates the transactions that begin on this node, and tracks the locks that any transaction holds on this
+    node's actors.
 
     Args:
         node_id: this node.
         records: the store that commits the changes.
         others: reaches the other nodes; None if there are none.
         owner: the actor system whose calls join these transactions.
-        call: makes a call of a transaction, here or on another node.
+        call: makes an actor call within a transaction, here or on another node.
         spawn: runs a task, and logs its failure.
         after_commit: is called with the changes of each committed transaction.
     """
@@ -138,7 +141,7 @@ class Transactions:
         timeout: float,
         limits: list[asyncio.Timeout] | None = None,
     ) -> _Result:
-        """Run the function as a transaction; see `ActorCaller.run_transaction`."""
+        """Run `function(*args)` as a transaction that this node coordinates; see `ActorCaller.run_transaction`."""
 
         first: int | None = None
         token = object()
@@ -166,7 +169,7 @@ class Transactions:
             self._functions.pop(token, None)
 
     async def quiet(self, timeout: float) -> None:
-        """Wait until no `transact` runs, `timeout` seconds at most."""
+        """Wait until all running calls of `transact` have ended, but at most `timeout` seconds."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + timeout
         while self._functions and clock() < deadline:  # noqa: ASYNC110  # for speed: no transaction tells of its end
@@ -231,14 +234,20 @@ class Transactions:
         return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:
-        """Return an attempt that this node coordinates. Raises TransactionAborted if it has ended."""
+        """Return the `LocalRun` for a transaction's attempt that this node coordinates.
+
+        Raises TransactionAborted if the attempt has ended.
+        """
         run = self._runs.get(attempt)
         if run is None:
             raise TransactionAborted(f"transaction {quote(attempt.id)} has ended", retryable=True)
         return run
 
     def note_sent(self, attempt: TransactionContext, node_id: NodeId) -> None:
-        """Note that a call of an attempt goes to another node, which may lock an actor even if no reply comes."""
+        """Record that a transaction's attempt is sending an actor call to the node `node_id`.
+
+        That node may lock the actor even if its reply never arrives. So a rollback must be sent to that node too.
+        """
         if (run := self._runs.get(attempt)) is not None:
             run.reached[node_id] = None
 
@@ -323,12 +332,15 @@ class Transactions:
         return run.state
 
     def release(self, attempt: TransactionContext) -> bool:
-        """Release the attempt's locks on the actors of this node; see `Locks.roll_back`."""
+        """Roll back a transaction's attempt on this node, and release its locks here; see `Locks.roll_back`."""
         self.forget(attempt, is_aborted=True)
         return self.locks.roll_back(attempt)
 
     async def roll_back(self, homes: Collection[NodeId], attempt: TransactionContext) -> bool:
-        """Release a transaction attempt's locks on the nodes `homes`. Return False if a node had already lost them."""
+        """Roll back a transaction's attempt on the nodes in `homes`, and release its locks there.
+
+        Return False if one of these nodes had already lost a lock of the attempt.
+        """
         others = [home for home in homes if home != self.node_id]
         was_held = self.locks.roll_back(attempt) or self.node_id not in homes
         try:
@@ -353,7 +365,7 @@ class Transactions:
         self.undo_elsewhere(homes, attempt)
 
     def undo_elsewhere(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        """Roll an attempt back on the other nodes among `homes`, in the background."""
+        """In the background, roll back a transaction's attempt on all nodes in `homes` except this node."""
         if others := [home for home in homes if home != self.node_id]:
             self.spawn(self._undo(others, attempt), f"roll back {attempt.id}")
 
@@ -378,7 +390,11 @@ class Transactions:
     # ------------------------------------------------------------ inspection
 
     def views(self) -> Iterator[TransactionView]:
-        """Yield the attempts that this node coordinates, then those that lock its actors. Some may occur twice."""
+        """Yield descriptions of transaction attempts, for status reports.
+
+        First come the attempts that this node coordinates, and then the attempts that have locked actors on this node.
+        An attempt may be in both groups, and then occurs twice.
+        """
         for run in self._runs.values():
             yield run.view()
         yield from self.locks.views()
@@ -430,7 +446,7 @@ class LocalRun:
 
     @property
     def state(self) -> State:
-        """The attempt's state."""
+        """The state of this attempt of the transaction, such as RUNNING or COMMITTED."""
         return self._coordinator.state
 
     def view(self) -> TransactionView:
@@ -446,9 +462,10 @@ class LocalRun:
         self._coordinator.hold(held)
 
     def include(self, target: AddressableReference, operation: str, data: Json) -> None:
-        """Add an operation that an external participant carries out when the transaction commits.
+        """Add an operation to the transaction, for the external participant `target`.
 
-        Such a participant keeps its data outside the cluster's log.
+        Such a participant keeps its data outside the cluster's log. It carries out the operation when the transaction
+        commits.
         """
         if self._transactions.commit_outside is None:
             raise ConfigurationError("only nodes with consensus can include others in a transaction")
@@ -464,7 +481,7 @@ class LocalRun:
         return parse_result(await self.call(request, timeout=timeout), method=method)
 
     async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
-        """Make a call of the attempt, and return its result. Raises OrbitError."""
+        """Call an actor within this attempt of the transaction, and return the JSON result. Raises OrbitError."""
         if self._enlisted is not None:
             self._enlisted.before_call(request.reference)
         if self.may_call is not None and self._coordinator.is_running and not self.may_call(request.reference):
@@ -498,10 +515,12 @@ class LocalRun:
                 self._transactions.undo([held.home], self.attempt)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """Begin or end the nested transaction whose id is `transaction`.
+        """Begin or end the nested transaction whose id is `transaction`; see `Joined.nest`.
 
-        Pass None as `result` to begin it, and its JSON result to end it. When beginning, a committed outcome means that
-        this id has already run, and must not run again; see `Joined.nest`.
+        Pass None as `result` to begin it. If the returned outcome is committed, a transaction with this id has already
+        run, and the caller must not run it again.
+
+        Pass the nested transaction's JSON result to end it.
         """
         if result is not None:
             self._coordinator.end_nested(transaction, result)
@@ -559,7 +578,7 @@ class LocalRun:
                 task.cancel()
 
     def _undo(self) -> None:
-        """Release all locks that the attempt may hold, without waiting."""
+        """Release all locks that this attempt of the transaction may hold. Other nodes are told in the background."""
         self._transactions.undo({**self._coordinator.homes, **self.reached}, self.attempt)
 
     async def commit(self, result: str) -> Outcome:
@@ -573,9 +592,10 @@ class LocalRun:
             raise
 
     async def _check_nested(self) -> None:
-        """Raise TransactionAborted, without a retry, if a nested transaction was meanwhile reported as aborted.
+        """Raise a TransactionAborted that is not retryable, if a nested transaction may no longer commit.
 
-        That happens when someone asks `outcome` for the nested transaction's id.
+        That happens if someone has meanwhile called `outcome` with the nested transaction's id. They were told that it
+        has not committed, and that answer must stay true.
         """
         for inner in self._coordinator.nested.values():
             await self._transactions.records.begin(inner.id, inner.begun)
@@ -662,10 +682,10 @@ class LocalRun:
                 self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
 
     async def _end_reading(self, result: str) -> Outcome:
-        """End an attempt that has changed nothing, by releasing its locks.
+        """End a transaction's attempt that has only read actors: release its locks, and return its outcome.
 
-        Its reads are consistent only if it has kept all its locks until now. So raise TransactionAborted if a node has
-        lost one of them.
+        The reads are consistent only if the attempt has kept all its locks until now. So raise TransactionAborted if a
+        node has lost one of these locks.
         """
         self._transactions.forget(self.attempt, is_aborted=True)
         is_whole = await self._transactions.roll_back(self._coordinator.homes, self.attempt)
@@ -746,6 +766,9 @@ class RemoteRun:
         return await self._others.nest(self._attempt, transaction, result)
 
     def spoil(self, flaw: str) -> None:
-        """Make the transaction fail without a retry. The coordinator learns that with the method's result or error."""
+        """Make the transaction fail without a retry. `flaw` says why.
+
+        The coordinator on the other node learns of this later, in the reply of the running actor method.
+        """
         if self.flaw in ("", CANCELLED):
             self.flaw = flaw

@@ -42,9 +42,10 @@ async def transact_in(
     timeout: float,
     limits: list[asyncio.Timeout] | None = None,
 ) -> _Result:
-    """Run a transaction that an actor's method or its task begins, with that actor as a participant.
+    """Run a transaction on behalf of an actor's method, or of a task that the method has started.
 
-    The arguments from `function` on are those of `ActorCaller.run_transaction`.
+    The actor's own state takes part in the transaction. `ActorCaller.run_transaction` describes `function`, `args`,
+    `id` and `timeout`.
     """
     call = turn.call
     host = turn.turns.host
@@ -135,9 +136,9 @@ async def _enlist(
 
 
 class OwnActor(Enlistment):
-    """Represents, for a transaction's coordinator, the actor whose method has begun the transaction.
+    """The actor whose method has begun a transaction, as the transaction's coordinator sees it.
 
-    That actor takes part in the transaction, so the constructor locks it.
+    That actor takes part in the transaction. Creating this object therefore locks the actor.
     """
 
     def __init__(self, cell: Cell, locks: Locks, turn: Turn, run: LocalRun, *, is_task: bool) -> None:
@@ -162,10 +163,10 @@ class OwnActor(Enlistment):
             self._wound()
 
     def written(self, *, is_commit: bool) -> Held:
-        """Return this actor's contribution to the transaction's commit: its lock, and its method's changes so far.
+        """Return what this actor adds to the transaction's commit: its lock, and the changes of its method so far.
 
-        The method that began the transaction is still running. But once the transaction commits a change of any actor,
-        the call of that method has had an effect, and so counts as executed.
+        That method has begun the transaction, and is still running. If the transaction commits a change of any actor,
+        the method has had a lasting effect. Its call then counts as executed, even though the method has not returned.
 
         Args:
             is_commit: whether the transaction changes anything besides this actor.

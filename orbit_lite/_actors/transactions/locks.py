@@ -105,7 +105,7 @@ class Locks:
                 yield TransactionView.of(attempt, "", tuple(cell.reference for cell in holding.cells), waiting)
 
     def add(self, cell: Cell, attempt: TransactionContext) -> None:
-        """Note that an attempt has locked an actor."""
+        """Record that a transaction's attempt has locked an actor of this node."""
         attempts = self._held.setdefault(attempt.id, {})
         if (holding := attempts.get(attempt)) is None:
             patience = min(_MOST, max(_LEAST, self._usual * _PATIENCE))
@@ -117,14 +117,15 @@ class Locks:
             self._look_later()
 
     def has(self, cell: Cell, attempt: TransactionContext) -> bool:
-        """Return whether the attempt has locked the actor."""
+        """Return whether this attempt of a transaction holds the lock on the actor `cell`."""
         holding = self._held.get(attempt.id, {}).get(attempt)
         return holding is not None and cell in holding.cells
 
     def number(self, attempt: TransactionContext) -> int:
-        """Return the number that identifies the locks of a transaction's attempt on this node; 0 if it has none.
+        """Return the number that identifies the set of locks which a transaction's attempt holds on this node.
 
-        The coordinator gets this number in `Held`. A changed number tells it that the locks were lost and taken again.
+        Return 0 if the attempt holds no lock here. The number is sent to the coordinator with each report of a lock
+        (`Held`). If it changes between two reports, the coordinator knows that the earlier locks were lost.
         """
         holding = self._held.get(attempt.id, {}).get(attempt)
         return 0 if holding is None else holding.number
@@ -256,7 +257,7 @@ class Locks:
         return state
 
     def close(self) -> None:
-        """Stop checking the locks."""
+        """Stop the periodic check for locks whose transactions have ended without releasing them."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -48,7 +48,10 @@ def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> 
 
 
 def lock_for(cell: Cell, locks: Locks, transaction: TransactionContext) -> Held:
-    """Lock the actor for a transaction that its running method has begun. Return the lock, for the coordinator."""
+    """Lock an actor for a transaction that the actor's own running method has begun.
+
+    Return the report that tells the transaction's coordinator of the lock.
+    """
     if cell.durable is not None:
         cell.durable.turns.commits.check_alive()
     cell.mailbox.lock(transaction)

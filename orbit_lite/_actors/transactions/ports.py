@@ -25,7 +25,7 @@ class OtherCoordinators(Protocol):
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
-        """Call an actor of another node within the request's transaction. Raises OrbitError.
+        """Call an actor on another node, within the transaction that `request` names. Raises OrbitError.
 
         Args:
             node_id: the actor's node.
@@ -34,7 +34,8 @@ class OtherCoordinators(Protocol):
             timeout: the call's time limit in seconds.
 
         Returns:
-            A `Tentative`: the result, with the actor's lock and uncommitted change.
+            The call's JSON result, as a `Tentative`. That object also reports the transaction's lock on the actor, and
+            the actor's uncommitted change.
         """
         ...
 

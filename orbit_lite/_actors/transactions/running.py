@@ -30,9 +30,9 @@ _PAUSE = Backoff(0.004, longest=0.25, growth=2.0, low=0.25, high=1.0)
 
 
 class Run(Joined, Protocol):
-    """One attempt of a transaction. The code that runs the transaction's function ends the attempt through it.
+    """One attempt of a transaction, which can be committed or rolled back once the transaction's function has ended.
 
-    `commit` and `roll_back` raise TransactionAborted if the attempt was aborted, so that none of its changes took
+    `commit` and `roll_back` raise TransactionAborted if the attempt was aborted. None of its changes has then taken
     effect. If that error is retryable, the transaction's function must run again.
     """
 
@@ -189,10 +189,10 @@ async def _run_in(scope: Scope, function: Callable[..., Awaitable[_Result]], arg
 async def _begin(
     begin: Callable[[int | None], Awaitable[Run | Outcome]], since: int | None, deadline: float
 ) -> Run | Outcome:
-    """Begin an attempt of a transaction, by calling `begin`.
+    """Begin an attempt of a transaction by calling `begin`, and return what `begin` returns.
 
-    That first checks whether a transaction with the same id has already committed. If the database is unavailable for
-    this check, retry until the deadline.
+    `begin` first asks the database whether a transaction with the same id has already committed. If the database is
+    unavailable, call `begin` again until the deadline.
     """
     while True:
         try:
@@ -231,7 +231,11 @@ class _Again(Exception):
 async def _call(
     run: Run, scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object], limit: asyncio.Timeout
 ) -> _Result:
-    """Run the transaction's function once. If it raises, undo the attempt, and re-raise or raise `_Again`."""
+    """Run the transaction's function once, and return its result.
+
+    If the function raises, roll the attempt back. Then raise `_Again` if another attempt may succeed, or else re-raise
+    the function's exception.
+    """
     try:
         async with limit:
             return await _run_in(scope, function, args)
@@ -245,14 +249,20 @@ async def _call(
 
 
 def _is_passing(error: BaseException) -> bool:
-    """Return whether another attempt may avoid the error, or all errors of a TaskGroup."""
+    """Return whether an error is temporary, so that another attempt of the transaction may succeed.
+
+    An exception group is temporary if all of its errors are.
+    """
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_passing, error.exceptions))
     return isinstance(error, OrbitError) and error.retryable and not isinstance(error, builtins.TimeoutError)
 
 
 async def _end(work: Awaitable[_Value]) -> _Value:
-    """Await an attempt's commit or rollback, and turn a retryable TransactionAborted into `_Again`."""
+    """Await the commit or rollback of a transaction's attempt.
+
+    If that raises a retryable TransactionAborted, raise `_Again` instead, which asks for another attempt.
+    """
     try:
         return await work
     except TransactionAborted as error:
@@ -276,5 +286,8 @@ def _read(text: str, form: Form | None) -> Any:
 
 
 def without_stamp(outcome: Outcome) -> Outcome:
-    """Return an outcome for user code, without the stamp that says which classes wrote its result."""
+    """Return a copy of a transaction's outcome that can be given to user code.
+
+    The copy's result lacks the stamp, an internal text that identifies the version of the result's classes.
+    """
     return Outcome(outcome.is_committed, split_stamp(outcome.result.encode())[0].decode())

@@ -95,7 +95,10 @@ class Activation:
         self._later.append(call)
 
     def new_name(self) -> str:
-        """Return a unique name for a new scheduled call, made of the epoch, the record's version and a counter."""
+        """Return a unique name for a new scheduled call.
+
+        The name consists of the actor's epoch (ownership number), the version of its saved record, and a counter.
+        """
         return f"{self.epoch}-{self.version}-{len(self._later)}"
 
     def has_written(self) -> bool:
@@ -103,7 +106,7 @@ class Activation:
         return len(self._later) > self._kept or self.buffer.has_written or self.answers is not _NOTHING
 
     def count_recorded(self) -> int:
-        """Return how many calls were scheduled or cancelled since the last accepted change."""
+        """Return how many requests to schedule or cancel a call the actor has made since its last commit began."""
         return len(self._later)
 
     def forget_recorded(self, keep: int = 0) -> None:
@@ -117,7 +120,7 @@ class Activation:
         self.answers = _NOTHING
 
     def keep(self, state: bytes | None) -> None:
-        """Note that a call has succeeded: the next call starts from the state and the rows that this call has left.
+        """Record that a call has succeeded, so that the actor's next call builds on its changes to the state and rows.
 
         Args:
             state: the encoded state, or None if the call deleted the actor's record.
@@ -127,14 +130,15 @@ class Activation:
         self.buffer.keep()
 
     def take_back(self) -> None:
-        """Undo `keep`, which has marked the changes of a method that is still running as successful.
+        """Undo a call of `keep` that was made for a method which is still running.
 
-        The changes count as unfinished again. The calls that the method has scheduled are not dropped.
+        `keep` has marked the method's changes as successful. They now count as unfinished again. The calls that the
+        method has scheduled are not dropped.
         """
         self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
     def roll_back(self) -> None:
-        """Undo all calls since the last accepted change."""
+        """Discard all changes that the actor's calls have made since its last commit began."""
         self.state = self.saved
         self._later, self._kept, self.answers = [], 0, _NOTHING
         self.buffer.roll_back()
@@ -186,9 +190,9 @@ class Activation:
                 del self.repeated[next(iter(self.repeated))]
 
     def answer(self, call: str) -> str | None:
-        """Return the answer that is remembered for a call id, or None.
+        """Return the result or error that the call with this id has had, or None if it is not in memory.
 
-        Only the answers to calls that have arrived more than once are remembered.
+        It is kept in memory only for calls that have arrived more than once.
         """
         told = self.repeated.get(call)
         return None if told is None else told[1]

@@ -105,13 +105,16 @@ class BackgroundTasks:
         )
 
     def frozen(self) -> Any:
-        """Return the saved state as a copy that refuses changes."""
+        """Return a read-only copy of the actor's saved state."""
         if self._frozen is None or self._frozen[0] is not self._state.activation.saved:
             self._frozen = self._state.activation.saved, freeze(self._state.saved_copy())
         return self._frozen[1]
 
     def catch_up(self) -> None:
-        """Commit the changes that background tasks have made through `self.state` or `context.later`."""
+        """Commit the actor's changes now, if a background task has used `self.state` or `context.later`.
+
+        Only uses since the last `save` count.
+        """
         if self.is_touched and get_ident() == self._thread:
             self.save()
 
@@ -129,7 +132,10 @@ class BackgroundTasks:
             self.save()
 
     def save(self) -> None:
-        """Commit the changes that were made outside of any turn. If they cannot be saved, log that and undo them."""
+        """Commit the changes that background tasks have made to the actor, outside of its method calls.
+
+        If the changes cannot be saved, log an error and undo them.
+        """
         self.is_touched = False
         if not self._commits.is_alive:
             return
@@ -208,7 +214,7 @@ class BackgroundTasks:
         self._state.return_to(Savepoint(self._state.activation.state, 0))
 
     def close(self) -> None:
-        """Commit what tasks have changed through `self.state`, and stop watching."""
+        """Commit what background tasks have changed through `self.state`, and stop the periodic check for changes."""
         self.catch_up()
         if self._timer is not None:
             self._timer.cancel()
