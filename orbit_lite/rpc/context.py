@@ -62,11 +62,11 @@ class Peer:
         return (mapped or address).is_loopback
 
     def addr(self) -> tuple[str, int] | None:
-        """Return the address; handlers written for grpclib call this."""
+        """Return the peer's host and port, or None on a Unix socket. This method exists for grpclib's handlers."""
         return None if self.host is None else (self.host, self.port or 0)
 
     def cert(self) -> Mapping[str, object] | None:
-        """Return the certificate; handlers written for grpclib call this."""
+        """Return the peer's TLS certificate, or None if it has none. This method exists for grpclib's handlers."""
         return self.certificate
 
     def __str__(self) -> str:
@@ -76,7 +76,7 @@ class Peer:
 
 
 class Answering(Protocol):
-    """The methods of a ServerCall by which a handler's `CallContext` sends metadata."""
+    """The part of `ServerCall` that a `CallContext` uses to send a handler's response metadata to the client."""
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
@@ -85,7 +85,9 @@ class Answering(Protocol):
 
 @dataclass(slots=True, unsafe_hash=True)  # a frozen one would take three times as long to create
 class CallContext:
-    """One call as its handler sees it. Do not change its fields.
+    """Describes an incoming call to its handler: the method, the peer, the metadata and the deadline.
+
+    Do not change its fields.
 
     Attributes:
         method: the method's path, as `/package.Service/Method`.
@@ -108,7 +110,10 @@ class CallContext:
         self._answering().add_initial_metadata(metadata)
 
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None:
-        """Send this metadata with the status, also on success. Raises MetadataError, and Cancelled after the status."""
+        """Add metadata to the response's trailers, which are sent whether the call succeeds or fails.
+
+        Raises MetadataError for invalid metadata, and Cancelled if the call has already ended.
+        """
         self._answering().add_trailing_metadata(metadata)
 
     async def send_initial_metadata(self) -> None:
@@ -123,7 +128,7 @@ class CallContext:
 
     @property
     def context(self) -> CallContext:
-        """This context itself, so that a `CallContext` can serve as a `Scope`."""
+        """Return `self`. The protocol `Scope`, which this class implements, requires this property."""
         return self
 
     @property
@@ -185,7 +190,10 @@ def current_call() -> CallContext | None:
 
 
 def current_identity() -> Caller | None:
-    """Return `current_call().identity` without creating that context; None outside a handler."""
+    """Return the identity of the caller that is being served, or None outside a handler.
+
+    This equals `current_call().identity`, but saves creating the `CallContext`.
+    """
     scope = _scope.get()
     return None if scope is None else scope.caller
 
@@ -197,7 +205,10 @@ def current_metadata() -> Metadata:
 
 
 def current_deadline() -> Deadline | None:
-    """Return the deadline of the running code, or None."""
+    """Return the deadline that the running code passes on to its outgoing calls, or None if there is none.
+
+    It comes from the call that is being served, or from an enclosing `deadline_scope`.
+    """
     scope = _scope.get()
     return None if scope is None or scope.has_ended else scope.deadline
 
@@ -222,7 +233,10 @@ enter_call: Callable[[Scope], object] = _scope.set
 
 @contextmanager
 def call_scope(call: CallContext) -> Iterator[None]:
-    """Make `call` the current call within the block. Outgoing calls there get its deadline, not an enclosing one."""
+    """Make `current_call()` return `call` within the `with` block.
+
+    Outgoing calls in the block inherit the deadline of `call`, instead of the deadline of the surrounding code.
+    """
     token = _scope.set(call)
     try:
         yield

@@ -44,7 +44,7 @@ class Deadline:
         return max(0.0, self.at - (time.monotonic() if now is None else now))
 
     def time_remaining(self) -> float:
-        """Return `remaining()`; handlers written for grpclib call this."""
+        """Return the seconds left. This is grpclib's name for `remaining`, so that handlers written for it work."""
         return self.remaining()
 
     def is_over(self, now: float | None = None) -> bool:

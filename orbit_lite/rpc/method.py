@@ -21,7 +21,10 @@ class _Sides(NamedTuple):
 
 
 class Cardinality(_Sides, enum.Enum):
-    """Which sides of a call are streams: the requests (first value), the replies (second value)."""
+    """The four kinds of gRPC method.
+
+    Each value is a pair of booleans: whether the requests are a stream, and whether the replies are a stream.
+    """
 
     UNARY_UNARY = False, False
     UNARY_STREAM = False, True
@@ -66,7 +69,10 @@ class Method:
 
     @classmethod
     def of(cls, path: str, cardinality: CardinalityLike, request_type: type, reply_type: type) -> Method:
-        """Return the method for the arguments that grpclib's and betterproto's stubs and services pass."""
+        """Return a `Method` with this path, cardinality and message types.
+
+        These are the values by which the stubs and services of grpclib and betterproto describe a gRPC method.
+        """
         return method_of(path, cardinality, request_type, reply_type)
 
     def encode_request(self, message: object) -> bytes:

@@ -128,7 +128,10 @@ def toward_nodes(config: TransportConfig) -> TransportConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryConfig(Config):
-    """When to retry a call (gRFC A6). TransportConfig has the number of attempts and the delays."""
+    """Settings for retrying failed calls (gRFC A6).
+
+    The number of attempts, the first delay and its growth are set in `TransportConfig` instead.
+    """
 
     backoff_max: float = seconds(5.0, 0.0, 3600.0)
     """Upper bound of every delay."""
@@ -199,7 +202,10 @@ class BreakerConfig(Config):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolConfig(Config):
-    """How a pool keeps connections and balances calls. TransportConfig has `max_connections_per_endpoint`."""
+    """Settings for a pool's connections, and for load balancing.
+
+    The related setting `max_connections_per_endpoint` is in `TransportConfig` instead.
+    """
 
     soft_stream_limit: int = whole(100, 1, 1_000_000)
     """Open calls at which a connection counts as saturated, unless the peer's own limit is lower."""
@@ -238,7 +244,7 @@ class PoolConfig(Config):
 
 @lru_cache(10)
 def check_compression(value: str | None) -> str | None:
-    """Return the value if it is a valid compression. Raises ConfigurationError."""
+    """Return `value` if it is None or names a supported compression. Otherwise raise ConfigurationError."""
     return ServerConfig(compression=value).compression
 
 

@@ -54,7 +54,10 @@ class Sessions(threading.local):
         self._last: dict[str, tuple[ssl.SSLObject, ssl.SSLSession | None]] = {}
 
     def with_server(self, url: str, context: ssl.SSLContext) -> ssl.SSLSession | None:
-        """Return a session that a connection with this context can resume."""
+        """Return the cached TLS session for the server at `url`, so that a new connection can resume it.
+
+        Return None if there is no session, or if it was created with another SSL context than `context`.
+        """
         last, session = self._last.get(url, (None, None))
         if last is None:
             return None
@@ -66,7 +69,10 @@ class Sessions(threading.local):
         return session
 
     def remember(self, url: str, tls: ssl.SSLObject) -> None:
-        """Store a connection after a full handshake, so that the next connection to `url` can resume its session."""
+        """Cache the TLS state of a new connection, so that the next connection to `url` can resume its session.
+
+        This does nothing if the new connection has itself resumed a session.
+        """
         if not tls.session_reused:
             self._last.pop(url, None)
             if len(self._last) >= _SESSIONS:
@@ -189,7 +195,7 @@ else:
 
 
 def tls_credentials(given: TlsLike | None) -> TlsCredentials:
-    """Convert an `ssl` argument to credentials."""
+    """Convert the argument `ssl` of a channel or a server, such as an `ssl.SSLContext`, to `TlsCredentials`."""
     if isinstance(paths := cast(Any, given), tuple):  # grpclib takes the result of `ssl.get_default_verify_paths`
         given = ssl.create_default_context(cafile=paths[0], capath=paths[1]) if any(paths[:2]) else client_context()
         restrict_to_http2(given)

@@ -50,7 +50,10 @@ class Origin:
 
     @classmethod
     def read(cls, folder: Path) -> Origin | None:
-        """Return the origin of a data directory, if it was restored. Raises IoError, ConfigurationError."""
+        """Read the record that a restore from a backup has left in the data directory `folder`.
+
+        Return None if there is no such record. Raises IoError, and ConfigurationError if the record is damaged.
+        """
         path = folder / ORIGIN_FILE
         if not os.path.exists(path):
             return None

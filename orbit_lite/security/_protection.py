@@ -110,7 +110,10 @@ class Protection:
 
     @property
     def allow(self) -> AllowCall | None:
-        """The function that decides who may call which method of an actor; None if there are no rules."""
+        """The function that checks whether the current caller may call an actor's method.
+
+        It is None if no access rules are configured.
+        """
         return self.guard.check_actor if self.guard is not None and self.guard.has_rules else None
 
     def allow_query(self, actor_type: str) -> None:
@@ -141,7 +144,7 @@ class Protection:
         return self.guard._operator(token)
 
     def admit(self, sender: NodeId, message: TransactionMessage) -> None:
-        """Raise AuthenticationError if the caller may not send this message of two-phase commit."""
+        """Check a message of the two-phase commit protocol. Raise AuthenticationError if the caller may not send it."""
         if self.guard is not None:
             self.guard.check_sender(sender, message, self._partners)
 
@@ -210,9 +213,9 @@ class Protection:
             self._pool.drop(is_refused)
 
     def _end_expired(self, now: float) -> None:
-        """Close the connections whose peers presented a certificate that has expired since.
+        """Close each connection whose peer's certificate has expired since the TLS handshake.
 
-        A connection stays open if the cluster's record shows that its peer has renewed the certificate.
+        A connection stays open if the cluster's list of issued certificates shows that the peer has a new, valid one.
         """
         record = self._certificates.record
 
@@ -225,9 +228,13 @@ class Protection:
             self._server.drop(has_expired)
 
     def _end_outdated(self, gone: frozenset[object]) -> None:
-        """Close the connections of peers whose certificates come from the no longer trusted CAs in `gone`.
+        """Close the connections of peers whose certificates were signed by a CA that is no longer trusted.
 
-        Open calls get time to finish: the peer may have a new certificate by now, and only the connection is old.
+        Open calls get time to finish, because such a peer may still be legitimate. It may have got a new certificate
+        since it opened the connection.
+
+        Args:
+            gone: the names of the CAs that are no longer trusted.
         """
         if self._server is not None and gone:
             self._server.drop(lambda peer: (peer.certificate or {}).get("issuer") in gone, self._patience)
@@ -238,7 +245,7 @@ class Protection:
         return (text,) if text else ()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield how many calls were refused, and how long the certificate is valid."""
+        """Yield metrics: the numbers of refused calls, and the seconds until this node's certificate expires."""
         if self.guard is not None:
             yield from self.guard.samples()
         if self.credentials is not None:

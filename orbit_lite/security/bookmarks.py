@@ -21,7 +21,10 @@ _TIMEOUT = 0.3
 
 
 def folder() -> Path:
-    """Return the folder of the bookmarks. Raises RuntimeError if the user has no home."""
+    """Return the folder for this user's bookmarks: small files that record where the user's cluster files are.
+
+    Raises RuntimeError if the user has no home directory.
+    """
     state = os.environ.get("XDG_STATE_HOME")
     return (Path(state) if state else Path.home() / ".local" / "state") / "orbit-lite" / "clusters"
 

@@ -83,7 +83,7 @@ class ClusterFile:
 
     @property
     def text(self) -> str:
-        """The file's text."""
+        """This object in the format of a cluster file: `name: value` lines, then the key and certificates as PEM."""
         lines = (
             f"identity: {self.identity.uri}",
             f"serial: {self.serial:x}",
@@ -100,7 +100,10 @@ class ClusterFile:
 
     @classmethod
     def parse(cls, text: str) -> ClusterFile:
-        """Read the text of a file. Raises ConfigurationError, which never quotes the text."""
+        """Parse the text of a cluster file.
+
+        Raises ConfigurationError if the text is invalid. The error never quotes the text, which has a private key.
+        """
         head = header(text)
         if re.fullmatch(r"[1-9][0-9]{0,8}", version := head.get("format", "")):
             check_format("this cluster file", int(version), _FORMAT)

@@ -143,7 +143,7 @@ class ClusterCredentials:
 
     @property
     def identity(self) -> Identity | None:
-        """The identity in the certificate."""
+        """The identity in our own certificate, or None if the certificate contains none."""
         return self._now().identity
 
     @property
@@ -322,7 +322,7 @@ def _founding_in(certificate: Mapping[str, Any]) -> str:
 
 
 def _reason(error: Exception) -> str:
-    """Return what is wrong with a file, without any of its text."""
+    """Return a description of why a key or certificate file failed to load. It never quotes the file's content."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     if isinstance(error, ssl.SSLError):

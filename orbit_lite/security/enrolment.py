@@ -133,7 +133,10 @@ class EnrolmentClient:
         return _read(await self._stub.enrol(request, timeout=_REQUEST))
 
     async def renew(self, hosts: Sequence[str] = ()) -> ClusterFile | tuple[str, ...]:
-        """Return new credentials for this client's identity, or the URLs of other nodes if this node cannot sign."""
+        """Ask the node for a new key and certificate for this client's identity, and return them as a cluster file.
+
+        If the node cannot sign certificates, return the URLs of other nodes to ask.
+        """
         return _read(await self._stub.renew(lite.RenewRequest(hosts=list(hosts)), timeout=_REQUEST))
 
     async def issue(self, name: str, roles: frozenset[Role]) -> ClusterFile | tuple[str, ...]:
@@ -141,7 +144,13 @@ class EnrolmentClient:
         return _read(await self._stub.issue(lite.IssueRequest(name, _written(roles)), timeout=_REQUEST))
 
     async def fetch_authority(self, digest: str) -> Authority | None:
-        """Return the CA with this digest if the node has it."""
+        """Fetch a certificate authority (CA) from the node, including its private key.
+
+        Return None if the node does not have that CA.
+
+        Args:
+            digest: the digest of the CA's certificate.
+        """
         answer = await self._stub.fetch_authority(lite.FetchAuthorityRequest(digest), timeout=_REQUEST)
         return Authority.parse(answer.file) if answer.file else None
 
@@ -154,7 +163,12 @@ class EnrolmentClient:
         return JoinToken.parse((await self._stub.invite(request, timeout=_REQUEST)).token)
 
     async def revoke(self, name: str) -> int:
-        """Revoke all certificates of a name, or the invitation of a token. Return how many were valid."""
+        """Ask the node to revoke certificates or an invitation, and return how many it has newly revoked.
+
+        Args:
+            name: the name of a node or client, to revoke all its certificates. Or a join token, to revoke the
+                token's invitation.
+        """
         return (await self._stub.revoke(lite.RevokeRequest(name), timeout=_REQUEST)).count
 
     async def rotate(self, *, finish: bool) -> str:

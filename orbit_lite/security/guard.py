@@ -165,15 +165,20 @@ class Guard:
         raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
 
     def _client(self) -> tuple[str, str]:
-        """Return the current client's name, and a key for its permissions (`Rules._rights`). Both are "" for a node."""
+        """Return the name of the client that is calling, and a string that summarizes its permissions.
+
+        Clients with the same permissions get the same string (see `Rules._rights`). If the caller is a node, the name
+        and the string are both "".
+        """
         if (call := _call_of_client()) is None or (caller := call.identity) is None:
             return "", ""
         return caller.name, self._rights(caller) if isinstance(caller, Identity) else "none" if self._rules else ""
 
     def _conceal(self, error: BaseException) -> None:
-        """Remove from an error about a unique index the name of the actor that already has the value.
+        """Hide an actor's name in an error that reports the violation of a unique index.
 
-        The name stays if the caller may query that actor's type.
+        Such an error names the actor that already has the duplicate value. That name is removed unless the caller may
+        query actors of that type.
         """
         if isinstance(error, OrbitError) and (call := _call_of_client()) and isinstance(call.identity, Identity):
             may_query = partial(self._rules._allow_query, caller=call.identity)

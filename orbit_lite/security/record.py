@@ -119,7 +119,7 @@ class Enrol:
 
 @dataclass(frozen=True, slots=True)
 class Issue:
-    """A log entry that records a certificate before it is signed.
+    """A Raft log entry that registers a new certificate. The certificate is signed after the entry commits.
 
     Attributes:
         uri: the identity in the certificate.
@@ -244,12 +244,15 @@ class SecurityRecord:
 
     @property
     def invitations(self) -> Mapping[str, Invite]:
-        """The invitations that can still be used, or expired recently; a live view."""
+        """A read-only view of the open invitations to join the cluster, by the hash of their secret.
+
+        It may still include invitations that have expired recently.
+        """
         return MappingProxyType(self._invitations)
 
     @property
     def issued(self) -> Mapping[str, Issued]:
-        """The certificates that have not expired, by serial number, a live view."""
+        """A read-only view of the issued certificates that have not expired, by serial number."""
         return MappingProxyType(self._issued)
 
     @property
@@ -288,7 +291,7 @@ class SecurityRecord:
         return any(one.uri == uri and not one.is_revoked for one in self._issued.values())
 
     def is_taken(self, name: str, now: float) -> bool:
-        """Return whether a certificate with this name is valid at the time `now`, in seconds since 1970."""
+        """Return whether a node or client called `name` has a valid certificate at `now`, in seconds since 1970."""
         valid = (one for one in self._issued.values() if one.expires > now and not one.is_revoked)
         return any(one.authority in self._authorities and Identity.parse(one.uri).name == name for one in valid)
 
@@ -425,7 +428,10 @@ class SecurityRecord:
         return found
 
     def _sweep(self, now: int) -> None:
-        """Drop expired CAs, certificates and invitations. The signing CA stays even then, so that it can be rotated."""
+        """Drop the CAs, certificates and invitations that have expired.
+
+        The CA that signs new certificates is kept even if it has expired, so that it can be replaced by a new CA.
+        """
         newest = self.newest
         for digest in [one for one, trust in self._authorities.items() if trust.expires <= now and one != newest]:
             del self._authorities[digest]
@@ -439,7 +445,7 @@ class SecurityRecord:
     # ------------------------------------------------------------ snapshots
 
     def snapshot(self) -> bytes:
-        """Return the whole state."""
+        """Serialize the CAs, invitations and certificates for a Raft snapshot."""
         document = {
             "format": _FORMAT,
             "authorities": [[trust.root, trust.expires] for trust in self._authorities.values()],
@@ -454,7 +460,10 @@ class SecurityRecord:
         return json.dumps(document).encode()
 
     def restore(self, data: bytes) -> None:
-        """Replace the whole state. Raises ParseError for a snapshot of a newer format."""
+        """Replace the CAs, invitations and certificates with those in a Raft snapshot.
+
+        Raises ParseError if the snapshot has a newer format than this release can read.
+        """
         document = parse_json(data)
         check_format("the snapshot of the certificates", document["format"], _FORMAT, ParseError)
         self._authorities = {fingerprint(root): Trust(root, expires) for root, expires in document["authorities"]}

@@ -98,7 +98,10 @@ class Registrar:
         self.authority: Authority | None = None
 
     def open(self) -> None:
-        """Read the CA file, if the node has it. Raises IoError, ConfigurationError."""
+        """Load the cluster's certificate authority (CA) from its file, if this node has that file.
+
+        Also read the cluster's name from the node's cluster file. Raises IoError and ConfigurationError.
+        """
         self.authority = Authority.read(self._file)
         if self._cluster_file.exists():
             file, origin = ClusterFile.read(self._cluster_file), Origin.read(self._cluster_file.parent)
@@ -108,7 +111,7 @@ class Registrar:
 
     @property
     def can_sign(self) -> bool:
-        """Whether this node has the current CA and a signing tool."""
+        """Whether this node can sign certificates. It needs the current CA's key, and `openssl` or `cryptography`."""
         return self.authority is not None and not self.lacks and can_sign()
 
     @property
@@ -117,7 +120,10 @@ class Registrar:
         return tuple(self._endpoints())
 
     async def _propose(self, entry: Entry) -> str:
-        """Write an entry, and return the answer. Raises AuthenticationError if refused, and `propose`'s errors."""
+        """Commit an entry to the Raft log, and return the state machine's answer.
+
+        Raises AuthenticationError if the state machine refuses the entry, and the errors of the log's `propose`.
+        """
         answer = (await self._log.propose(MACHINE, encode(entry), timeout=_STEP)).decode()
         if answer.startswith("!"):
             raise AuthenticationError(answer[1:])
@@ -126,7 +132,10 @@ class Registrar:
     # ------------------------------------------------------------ certificates
 
     async def found(self) -> None:
-        """Commit the CA of a new or restored cluster and the founder's certificate, unless the log has them."""
+        """In a new or restored cluster, write the CA and this node's certificate to the Raft log.
+
+        This does nothing if the log already has them, or if this node has no copy of the CA.
+        """
         async with self._founding:
             if self.authority is not None and self._unsettled is not None:
                 await self._settle(self.authority, self._unsettled)
@@ -161,12 +170,15 @@ class Registrar:
         self._unsettled = None
 
     async def enrol(self, secret: str, name: str, hosts: Sequence[str]) -> ClusterFile | None:
-        """Issue credentials to a machine that has the secret of an invitation. Return None if this node cannot sign.
+        """Issue a key and a certificate to a machine that joins the cluster with the secret of an invitation.
+
+        Return None if this node cannot sign certificates.
 
         Raises:
-            AuthenticationError: the secret is wrong.
-            OverloadedError: too many unknown secrets are being looked up.
-            ConfigurationError: the name is taken.
+            AuthenticationError: the secret belongs to no valid invitation.
+            OverloadedError: this node does not know the secret, and must catch up with the Raft leader to check it.
+                But too many other requests are already waiting for that.
+            ConfigurationError: another node or client has the name.
         """
         check_hosts(hosts)
         proof = JoinToken("", secret).proof
@@ -176,7 +188,7 @@ class Registrar:
             return await self._admit(proof, name, hosts)
 
     async def _catch_up(self) -> None:
-        """Learn the latest invitations from the leader."""
+        """Wait until this node has caught up with the Raft leader, so that it knows the latest invitations to join."""
         if self._looked_up >= _MOST_LOOKED_UP:
             raise OverloadedError(f"{self._looked_up} others with unknown invitations want to join at this moment")
         self._looked_up += 1
@@ -212,7 +224,7 @@ class Registrar:
         return await self._sign(Identity.parse(uri), serial, hosts)
 
     async def issue(self, identity: Identity, *, by: str, hosts: Sequence[str] = ()) -> ClusterFile | None:
-        """Issue credentials for an identity. Return None if this node cannot sign.
+        """Issue a key and a certificate for an identity. Return None if this node cannot sign certificates.
 
         Args:
             by: the serial number of the requester's certificate.
@@ -266,7 +278,12 @@ class Registrar:
         return token
 
     async def revoke(self, name: str) -> int:
-        """Revoke all certificates of a name, or an invitation by its token or id. Return how many were valid."""
+        """Revoke certificates or an invitation, and return how many were newly revoked.
+
+        Args:
+            name: the name of a node or client, to revoke all its certificates. Or an invitation's join token or id,
+                to revoke that invitation.
+        """
         if name.startswith("ORB1-"):
             name = JoinToken.parse(name.partition("@")[0]).proof
         elif name.startswith("("):  # as other commands show a node

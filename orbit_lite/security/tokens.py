@@ -70,7 +70,7 @@ class JoinToken:
 
 
 def fingerprint(certificate: str) -> str:
-    """Return the digest of a certificate (PEM), as in a token. Raises ParseError."""
+    """Return the SHA-256 digest of a PEM certificate, in the base32 form that join tokens use. Raises ParseError."""
     body = re.fullmatch(r"-----BEGIN CERTIFICATE-----\s([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----\s?", certificate)
     try:
         if body is None:

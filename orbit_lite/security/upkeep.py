@@ -96,7 +96,7 @@ class Upkeep:
         self._tasks.spawn(self._run(), "certificates")
 
     async def close(self) -> None:
-        """Stop renewing."""
+        """Stop the background task that renews the node's certificate."""
         await self._tasks.cancel()
 
     async def _run(self) -> None:
@@ -129,9 +129,10 @@ class Upkeep:
             seconds -= _POLL
 
     async def look(self, now: float) -> float:
-        """Renew the certificate, fetch or rotate the CA, and update the cluster file, as far as these are due.
+        """Do whichever maintenance of the node's credentials is due, and return the seconds until the next check.
 
-        Return the seconds until the next check. Raises OrbitError.
+        This may fetch the cluster's CA from another node, replace an old CA, renew the node's certificate, and update
+        the node's cluster file. Raises OrbitError.
         """
         file = await asyncio.to_thread(ClusterFile.read, self._path)
         await self._registrar.found()
@@ -175,7 +176,7 @@ class Upkeep:
             await asyncio.to_thread(self._changed)
 
     async def _renew(self, file: ClusterFile) -> ClusterFile:
-        """Return new credentials for the same identity, from this node or another one."""
+        """Return a new key and certificate for the identity in `file`. If this node cannot sign, ask other nodes."""
         mine = await self._registrar.issue(file.identity, by=f"{file.serial:x}", hosts=self._hosts)
         if mine is not None:
             return mine
@@ -187,7 +188,14 @@ class Upkeep:
         return await self._ask_others(ask, "sign certificates")
 
     async def _ask_others(self, ask: Callable[[EnrolmentClient], Awaitable[_Answer | None]], what: str) -> _Answer:
-        """Call `ask` for one node after another, and return the first answer that is not None. Raises ConnectError."""
+        """Send a request to the cluster's other nodes in turn, and return the first answer that is not None.
+
+        Raises ConnectError if no node gives such an answer.
+
+        Args:
+            ask: sends the request through the given node's client.
+            what: the purpose of the request, which completes the error message "no other node can …".
+        """
         problem = ""
         for url in self._registrar.others:
             try:

@@ -103,7 +103,10 @@ class FallbackService(lite.FallbackBase):
 
 
 class HealthyMembers:
-    """The client of `FallbackService`. It tries the other members in turn, and keeps using the first that answers.
+    """Sends this node's requests to another member while its own copy of the Raft log has failed or is incomplete.
+
+    This is the client of `FallbackService`. It tries the other members in turn, and keeps using the first member that
+    answers.
 
     Args:
         urls: returns the addresses of the other members.

@@ -114,7 +114,7 @@ def _match(actor: AddressableReference, **rest: Any) -> lite.FindMatch:
 async def ask_node(channel: Any, question: Asked, timeout: float, **options: Any) -> Any:
     """Send a query to the node behind `channel`, and return the answer in the form that `Finder.query` returns.
 
-    A query changes nothing, so its errors say that it has not run.
+    If the query fails, the error's `executed` is set to NO. A query changes nothing, so it is always safe to repeat.
     """
     stub, name = lite.QueriesStub(channel), question.actor_type
 
@@ -151,9 +151,9 @@ async def ask_node(channel: Any, question: Asked, timeout: float, **options: Any
 async def ask_host(
     members: Callable[[], Sequence[NodeView]], pool: ConnectionPool, question: Asked, timeout: float
 ) -> Any:
-    """Forward a query to another node that hosts the actor type, and return its answer.
+    """Forward a query over the saved states of an actor type to a node that hosts that type. Return its answer.
 
-    Only a node that has the actor's class can read the saved states.
+    This is necessary if this node lacks the actor's class, because the saved states cannot be read without the class.
     """
     call, deadline = current_call(), monotonic() + timeout
     failure: OrbitError = AddressableNotFound(quote(question.actor_type))

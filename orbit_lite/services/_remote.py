@@ -11,10 +11,10 @@ from orbit_lite.rpc import Channel
 
 @dataclass(frozen=True, slots=True)
 class Remote:
-    """A node that a command can connect to.
+    """Describes how the command-line tool connects to one node.
 
     Attributes:
-        timeout: seconds to connect, and for each call that sets no timeout.
+        timeout: the time limit in seconds for connecting, and for each call that has no timeout of its own.
         dial: opens a channel, given a URL and that timeout.
     """
 

@@ -44,7 +44,10 @@ class StepsService(lite.StepsBase):
         self._membership = membership
 
     async def await_step(self, step_question: lite.StepQuestion) -> lite.StepReport:
-        """Return the state of one attempt of a step. The report is empty if this process does not run the attempt."""
+        """Tell another node the state of one attempt to run a workflow step.
+
+        The report is empty if this process is not running that attempt.
+        """
         check_node(current_call())
         asked = step_question
         if asked.life != self._workflows.engine.runners.incarnation:
@@ -64,9 +67,9 @@ class RunnerPeers:
     """Asks other nodes whether they are still running a workflow step. Implements `OtherRunners` for one shard.
 
     Args:
-        members: returns the running members.
-        has_founding: True if the cluster uses Raft. Such a cluster has a founding id: a random id that its Raft group
-            got when it was created. That id is then included in the address that `own_address` returns.
+        members: returns the cluster's running members.
+        has_founding: True if the cluster uses Raft. The Raft group then got a random id when it was created. That id
+            becomes part of this shard's address (`own_address`), where it identifies the cluster.
         max_streams: how many concurrent calls a node accepts on one connection.
     """
 
@@ -90,11 +93,11 @@ class RunnerPeers:
         self._channels: dict[str, dict[Channel, int]] = {}
 
     def own_address(self) -> str:
-        """Return an address that other nodes can pass to `ask_runner` to reach this shard, or "" if it has no URL.
+        """Return the address at which other nodes can ask this shard about its workflow steps, with `ask_runner`.
 
-        The address has three parts, separated by spaces. The first identifies the cluster: it comes from the random id
-        that the Raft group got when it was created, and is empty without Raft. The node's URL and the shard's id
-        follow.
+        The address is the string `CLUSTER URL SHARD`. `CLUSTER` comes from the random id that the Raft group got when
+        it was created, and is empty without Raft. `URL` is the node's URL, and `SHARD` is this shard's id. If the node
+        has no URL, return "".
         """
         url = self._url_of(self._shard)
         return url and f"{self._founding()} {url} {self._shard}"
@@ -137,7 +140,10 @@ class RunnerPeers:
         return Report(*(getattr(report, field) for field in Report._fields))
 
     async def reach_peer(self, timeout: float) -> None:
-        """Return once any other member answers, or at once if there is none. Raises ConnectError if none answers."""
+        """Check that this node can reach at least one other member of the cluster. Raise ConnectError if it cannot.
+
+        This returns as soon as one member answers, and at once if the cluster has no other member.
+        """
 
         async def answers(url: str) -> bool:
             with suppress(OrbitError), self._stub(url) as stub:

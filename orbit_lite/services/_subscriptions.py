@@ -116,10 +116,10 @@ class SubscriptionsService(lite.SubscriptionsBase):
 
 
 def for_subscriber(error: OrbitError) -> None:
-    """Modify an error in place, so that a subscriber receives its class and whether it is retryable.
+    """Prepare an error for sending to a subscriber, by modifying it in place.
 
-    If the error came from another node, this removes that node's address and trailing metadata. A DrainingError
-    becomes retryable.
+    If the error came from another node, this removes that node's address and trailing metadata. Otherwise the server
+    would not tell the subscriber the error's class, nor whether it is retryable. A DrainingError becomes retryable.
     """
     error.peer, error.metadata = None, ()
     error.retryable |= isinstance(error, DrainingError)

@@ -18,7 +18,10 @@ R = TypeVar("R")
 
 
 class CallMethods:
-    """Base class of channels: checks the arguments of a call and creates it. Subclasses choose its connection."""
+    """The base class of channels, which checks the arguments of a call and creates the call.
+
+    Subclasses choose the connection that the call uses.
+    """
 
     __slots__ = ()
 

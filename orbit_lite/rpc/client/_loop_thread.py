@@ -57,9 +57,10 @@ class LoopThread:
         return self._loop is not None and not self.is_closed and self._pid == os.getpid()
 
     def ready(self) -> asyncio.AbstractEventLoop:
-        """Return the event loop, and start its thread if necessary.
+        """Return the background event loop, and start its thread if necessary.
 
-        Raises ConfigurationError in a coroutine or a forked child, and ConnectError after `stop`.
+        Raises ConfigurationError if it is called from a coroutine, or in a forked child of the process that has
+        started the thread. Raises ConnectError after `stop`.
         """
         refuse_coroutines(self._instead)
         if self._thread is None and self._pid != os.getpid():  # the process forked before the first call: start afresh

@@ -54,7 +54,10 @@ class Admission:
         self._refused = {"open": 0, "limit": 0}
 
     def share(self, now: float) -> float:
-        """Return the fraction of its usual calls that a balancer should give the endpoint; 0 if calls are refused."""
+        """Return how much of its normal traffic a load balancer should send to the endpoint now, from 0 to 1.
+
+        The result is 0 while the circuit breaker refuses calls.
+        """
         share = self.breaker.share(now)
         return share * _LAST_RESORT if self.is_active and not self._has_room(now) else share
 
@@ -136,7 +139,7 @@ class Admission:
             self._timer = loop.call_later(self.limit.doubles_at - now, self._advance, True, context=Context())
 
     def succeeded(self, started: float, *, is_limited: bool = False) -> None:
-        """Record a call that the endpoint has served.
+        """Update the circuit breaker and the concurrency limit after the endpoint has served a call.
 
         Args:
             started: when the call began, in monotonic seconds.
@@ -152,7 +155,7 @@ class Admission:
         self.is_active = breaker.failures > 0 or self.limit.is_active
 
     def failed(self, error: OrbitError, started: float, *, calls: int, was_answered: bool) -> None:
-        """Record a call that was sent and has failed.
+        """Update the circuit breaker and the concurrency limit after a call that was sent has failed.
 
         Args:
             started: when the call began, in monotonic seconds.

@@ -213,7 +213,7 @@ class Assignment:
         return delay if is_saturated and delay == 0.0 and not self.dials else None
 
     def dialling(self) -> None:
-        """Note that a dial has begun or is scheduled."""
+        """Add one to the number of pending dials. Call this when you start or schedule a dial."""
         self.dials += 1
 
     def opened(self, connection: Connection, now: float, draw: float) -> Slot:
@@ -243,11 +243,11 @@ class Assignment:
         return [] if self.dials or any(self._usable(now)) else self.abandon()
 
     def dial_cancelled(self) -> None:
-        """Note a dial that has ended without a result, which says nothing about the peer."""
+        """Record that a dial was cancelled. This does not count as a failure to reach the peer."""
         self.dials -= 1
 
     def abandon(self) -> list[Waiter]:
-        """Remove all waiters from the line and return them."""
+        """Empty the queue of calls that wait for a connection, and return those calls."""
         waiters = list(self.waiting)
         self.waiting.clear()
         return waiters
@@ -255,7 +255,7 @@ class Assignment:
     # ------------------------------------------------------------ cleaning up
 
     def retire(self, now: float, max_idle: float) -> None:
-        """Retire connections that are too old, or have been idle for at least `max_idle` seconds."""
+        """Stop assigning calls to connections that are too old, or have been idle for `max_idle` seconds or more."""
         for slot in self.slots:
             if slot.calls == 0 and now - slot.last_used >= max_idle:
                 slot.is_retiring = True

@@ -209,7 +209,10 @@ class BlockingChannel:
         response_deserializer: Callable[[bytes], Any] | None = None,
         **options: object,
     ) -> Callable[..., Any]:
-        """Return a function that calls a method, as a channel of grpcio does. Synchronous stubs use this."""
+        """Return a blocking function that calls the gRPC method with the path `method`.
+
+        Synchronous stubs expect this of a channel, because grpcio's channels offer it.
+        """
         if "deadline" in options:  # an asynchronous stub takes this for `Channel.unary_unary`
             self.request()
         coded = Coded(request_serializer or bytes, response_deserializer or bytes)
@@ -323,7 +326,10 @@ class BlockingChannel:
 
 
 class BlockingStub:
-    """A generated stub whose methods block, under the same names. See `BlockingChannel.call`."""
+    """Wraps a generated asynchronous stub, and offers a blocking version of each method under the same name.
+
+    The methods behave as described in `BlockingChannel.call`.
+    """
 
     def __init__(self, channel: BlockingChannel, stub: object) -> None:
         self._channel = channel
@@ -445,7 +451,10 @@ def _feed_beside(
     outbox: ToThread[Any],
     future: concurrent.futures.Future[None],
 ) -> None:
-    """Pass the requests to the event loop from an extra thread. An error of the iterable fails the call."""
+    """Pass the messages of a request stream to the event loop. This function runs in an extra thread.
+
+    If iterating `requests` raises an exception, the call fails with that exception.
+    """
     try:
         _feed(requests, inbox)
     except BaseException as error:  # the caller gets it

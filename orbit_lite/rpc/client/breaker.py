@@ -88,7 +88,10 @@ class Breaker:
         return max(FIRST_SHARE, 1.0 - (self.recovered_at - now) / self._config.recovery_time)
 
     def admit(self, now: float) -> bool:
-        """Return whether a call may begin. If the breaker is half open, the call is its probe."""
+        """Return whether a call may begin.
+
+        If the breaker is half open, the admitted call is the trial call that tests whether the endpoint has recovered.
+        """
         if now < self.probe_at:
             return False
         if now >= self._lapses_at:  # no probe has failed; they may be streams that never end
@@ -99,14 +102,14 @@ class Breaker:
         return True
 
     def succeeded(self, started: float, now: float) -> None:
-        """Note a call that the endpoint has served."""
+        """Record a successful call. That resets the count of failures in a row, and may close an open breaker."""
         if not self.is_open:
             self.failures = 0
         elif started >= self._failed_at and self._lapses_at < inf:
             self._close(now)
 
     def failed(self, started: float, now: float, draw: float) -> None:
-        """Note a call that failed by the endpoint's fault."""
+        """Count a call that has failed by the endpoint's fault. Enough such failures in a row open the breaker."""
         if started >= self._failed_at and self._config.failures is not None:
             if now - max(self._failed_at, self.probe_at) > MEMORY:
                 self._close(-inf)

@@ -109,7 +109,7 @@ class ClientCall(Generic[Q, R]):
         self._binding = TENTATIVE
 
     def take_over(self, stream: Stream, framed: Framed) -> None:
-        """Continue a unary call whose request the channel has sent already."""
+        """Continue a unary call on `stream`, where the channel's fast path has already sent the request `framed`."""
         self._stream.take_over(stream)
         self._kept = [framed]
         self._request = SENT
@@ -247,7 +247,8 @@ class ClientCall(Generic[Q, R]):
     def _send_alone(self, framed: Framed) -> bool:
         """Write one message of a request stream at once, and return True.
 
-        Return False, with nothing sent, if flow control is in the way or other tasks are due to run.
+        Return False, with nothing sent, if flow control forbids sending now. Also return False after many messages
+        in a row, so that the caller awaits and other tasks can run.
         """
         link = self._direct
         if link is None or link.turns <= 0 or not link.send_now(framed, is_alone=True):
@@ -258,7 +259,7 @@ class ClientCall(Generic[Q, R]):
         return True
 
     def _send_with_next(self, framed: Framed, is_last: bool = False) -> bool:
-        """Add an encoded request to the write buffer and return True, or return False if that needs a wait.
+        """Add an encoded request to the write buffer and return True, or return False if that would have to wait.
 
         By default the message is written later, together with the messages that follow it. After many messages in
         a row, this also returns False, so that the caller awaits and other tasks can run.
@@ -273,11 +274,16 @@ class ClientCall(Generic[Q, R]):
         return True
 
     def _send_now(self, message: Q) -> bool:
-        """Send a stream's message if that needs no wait, and return whether it was sent. Raises like `send_message`."""
+        """Send a message of the request stream if that is possible without waiting, and return whether it was sent.
+
+        Raises the same errors as `send_message`.
+        """
         return self._direct is not None and self._send_with_next(self._frame(message), is_last=True)
 
     def _send_if_room(self, message: Q) -> bool:
-        """Add a streamed request to the write buffer and return True, or return False if that needs a wait.
+        """Add a message of the request stream to the write buffer, and return True.
+
+        Return False, with nothing added, if that is impossible without waiting.
 
         The message is not written at once, so that it can share a write with the next message. Use this only if the
         next message is ready, since the buffered message would otherwise be delayed.
@@ -293,7 +299,10 @@ class ClientCall(Generic[Q, R]):
             await self._send(framed, end=end or not self.method.client_streaming)
 
     async def _send(self, framed: Framed, *, end: bool) -> None:
-        """Send a message, and repeat that on a new stream after a resend or retry. The caller holds `_sending`."""
+        """Send a request message. The caller must hold the lock `_sending`.
+
+        If the HTTP/2 stream fails meanwhile, and the call continues on a new stream, the message is sent again there.
+        """
         if self._request is UNSENT:
             self._request = SENDING
         self._direct = None
@@ -363,18 +372,21 @@ class ClientCall(Generic[Q, R]):
     # ---------------------------------------------------------------- receiving
 
     async def recv_initial_metadata(self) -> None:
-        """Wait for the response's headers, which set `initial_metadata`. Opens the call if the requests are a stream.
+        """Wait for the response's headers, and store their metadata in `initial_metadata`.
 
-        Raises the call's error if the server fails the call with headers alone, or if the response is not gRPC.
+        If the requests are a stream, and nothing was sent yet, this first sends the request's headers.
+
+        Raises the call's error if the response consists only of headers with an error status, or is not gRPC.
         """
         await self._persist(ClientStream.recv_initial_metadata)
         if not self.method.is_unary:
             self._note_received()
 
     async def recv_message(self) -> R | None:
-        """Return the next message, or None once the server has ended the call with OK. Raises the call's error.
+        """Return the next reply, or None once the server has ended the call with OK.
 
-        A missing or a second unary reply raises Internal.
+        If the call has failed, raise its error. If the method has a single reply, and the server sends none or more
+        than one, raise Internal.
         """
         stream = self._stream
         if self._binding is RECEIVING:
@@ -413,7 +425,7 @@ class ClientCall(Generic[Q, R]):
         return message
 
     def _note_received(self) -> None:
-        """Rule out further attempts, since the caller now gets a part of the response."""
+        """Record that the caller has received a part of the response. From then on, the call is never retried."""
         if self._attempts is not None and self._binding is not RECEIVING:
             self._attempts.succeeded()
         self._binding = RECEIVING
@@ -427,7 +439,7 @@ class ClientCall(Generic[Q, R]):
 
     @property
     def _is_between_streams(self) -> bool:
-        """Whether the call's stream has failed, and a task waits to replace it."""
+        """Whether the call's HTTP/2 stream has failed, and the call is waiting to be resent or retried on a new one."""
         return self._pause is not None
 
     def _commit(self) -> None:
@@ -460,7 +472,10 @@ class ClientCall(Generic[Q, R]):
                     await self._recover(stream)
 
     async def _recover(self, failed: ClientStream[R]) -> None:
-        """Replace the stream that has failed, or raise the call's error."""
+        """Resend or retry the call on a new HTTP/2 stream, after its stream has failed.
+
+        If the call cannot be repeated, raise its error.
+        """
         if self._attempts is None and self._make_attempts is not None:
             self._attempts = self._make_attempts(self.method, failed.deadline)
         if failed.has_reply and not self.method.is_unary:
@@ -486,7 +501,10 @@ class ClientCall(Generic[Q, R]):
         self._stream.raise_if_failed()
 
     async def _resend(self, failed: ClientStream[R]) -> None:
-        """Continue the same attempt on a new stream, and on another connection if the channel has one."""
+        """Send the request again on a new HTTP/2 stream, because the server has not processed the stream `failed`.
+
+        This does not count as a new attempt. The new stream uses another connection if the channel has one.
+        """
         self._resent += 1
         failed.release()
         if self._resent > 1 and isinstance(failed.refusal, StreamReset):
@@ -561,7 +579,7 @@ class ClientCall(Generic[Q, R]):
         return self._is_between_streams or not stream_has_ended
 
     def _end_with(self, failure: OrbitError) -> None:
-        """End the call from this side, also between two attempts."""
+        """End the call from the client's side with the error `failure`, even if the call is waiting for a retry."""
         self._commit()
         self._stream.end_with(failure)
         if self._pause is not None:

@@ -226,7 +226,10 @@ class Channel(CallMethods):
         return reply_of(self, method, request, timeout, metadata)
 
     def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
-        """Send a whole request, or return None if that would have to wait. Only the library's calls use this."""
+        """Send a unary call's headers and message, and return the `Exchange` that will receive the response.
+
+        Return None, with nothing sent, if sending would have to wait. This method is for the library's internal use.
+        """
         connection = self._connection
         return (
             None if connection is None else connection.open_at_once(headers, data, expires, self.target.max_reply_size)
@@ -266,7 +269,7 @@ class Channel(CallMethods):
 
     @property
     def is_connected(self) -> bool:
-        """Whether an open connection takes new calls."""
+        """Whether the channel has an open connection that accepts new calls."""
         return self._connection is not None
 
     @property
@@ -365,7 +368,7 @@ class Channel(CallMethods):
         return connection
 
     def _left(self, connection: Connection) -> None:
-        """Drop a connection that takes no more calls, and decide when to dial the next one."""
+        """Stop using a connection that accepts no more calls, and compute the backoff before the next dial."""
         if connection is self._connection:  # otherwise `_dial` will handle it
             self._connection = None
             self._failure = connection.departure().reason

@@ -196,7 +196,7 @@ class Dialer:
                 connection.give_up(reason)
 
     def close(self, reason: str) -> None:
-        """Close all connections."""
+        """Close all connections that this dialer has opened. Their running calls fail with Cancelled and `reason`."""
         for connection in list(self.connections):
             self.end(connection, reason)
 

@@ -33,7 +33,10 @@ _turn_lock = threading.Lock()
 
 
 class ToThread(Generic[T]):
-    """Passes items from the loop to a thread: `await put(…)`, then `get()`. Any thread may `finish` and `close` it."""
+    """A bounded queue from an event loop to a thread. A task awaits `put`, and the thread calls `get`.
+
+    The methods `finish` and `close` may be called from any thread.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -84,7 +87,10 @@ class ToThread(Generic[T]):
         return copy
 
     def finish(self, failure: BaseException | None = None) -> None:
-        """End the queue: after the last item, `get` raises the failure. Later calls do nothing."""
+        """Declare that no further item will be put. Calling this method again does nothing.
+
+        Once `get` has returned the queued items, it raises `failure`, or StopIteration if that is None.
+        """
         with self._changed:
             if not self.is_finished:
                 self.is_finished = True
@@ -101,7 +107,7 @@ class ToThread(Generic[T]):
 
 
 class FromThread(Generic[T]):
-    """Passes items from a thread to the loop: `put(…)`, then `async for`."""
+    """A bounded queue from a thread to an event loop. The thread calls `put`, and a task reads with `async for`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -124,13 +130,16 @@ class FromThread(Generic[T]):
         return True
 
     def end(self) -> None:
-        """End the queue: no item follows."""
+        """Declare that no further item will be put, so that the reader's `async for` ends after the queued items."""
         with self._changed:
             self._has_ended = True
             post(self._loop, self._ready.set)
 
     def close(self) -> None:
-        """Note that the reader has left, and wake both sides."""
+        """Record that the reader wants no more items, and wake any waiting reader or writer.
+
+        From then on, `put` returns False.
+        """
         with self._changed:
             if not self._is_closed:
                 self._is_closed = True
@@ -181,9 +190,10 @@ def run_loop_without_thread() -> bool:
 
 
 def _wait(changed: threading.Condition) -> None:
-    """Wait until the condition is notified. If a loop without a thread exists, run that loop for a moment instead.
+    """Wait for the condition `changed` to be notified. The caller must hold its lock exactly once.
 
-    The caller must hold the condition's lock exactly once.
+    While the program exits, an event loop may have no thread that runs it (see `loop_without_thread`). Waiting for
+    that loop would be in vain, so this function then runs the loop for a moment instead.
     """
     if not _without_thread:
         changed.wait(PATIENCE)
@@ -196,7 +206,10 @@ def _wait(changed: threading.Condition) -> None:
 
 
 def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
-    """Run a callback on the loop. Does nothing if the loop is closed, since nobody waits there then."""
+    """Schedule a callback on an event loop, from any thread.
+
+    This does nothing if the loop is closed, since no task on that loop can still be waiting for the callback.
+    """
     try:
         loop.call_soon_threadsafe(callback, *args)
     except RuntimeError:

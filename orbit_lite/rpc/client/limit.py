@@ -25,10 +25,11 @@ WINDOW = 20
 
 
 class ConcurrencyLimit:
-    """The adaptive limit of concurrent unary calls to one endpoint.
+    """A limit on the concurrent unary calls to one endpoint, which shrinks when the endpoint is overloaded.
 
     Args:
-        tolerance: the multiple of the best latency that counts as overload. None ignores latency.
+        tolerance: the endpoint counts as overloaded if its average latency is more than this many times the lowest
+            average so far. None ignores latency.
     """
 
     __slots__ = ("_best", "_cut_at", "_latencies", "_tolerance", "doubles_at", "in_flight", "value")
@@ -75,7 +76,11 @@ class ConcurrencyLimit:
             self.value = max(LOWEST, DECREASE * (calls if self.value == inf else self.value))
 
     def succeeded(self, started: float, now: float) -> None:
-        """Note a call that the endpoint has served."""
+        """Adjust the limit after a successful call.
+
+        The limit grows a little if at least half of it is in use. It may shrink if recent calls were so slow that
+        the endpoint counts as overloaded.
+        """
         if now - self._cut_at < CALM:
             self.doubles_at = now + STALL
         if started < self._cut_at:

@@ -171,7 +171,7 @@ class ConnectionPool:
         return self._streams
 
     def _renew_metadata(self) -> None:
-        """Recompute the metadata that calls to each endpoint carry, by calling `_metadata_for` again."""
+        """Refresh the metadata that is added to all calls to each endpoint, from the callback `_metadata_for`."""
         for known in self._endpoints.values():
             known.target._set_metadata(self._metadata_for(known.endpoint, False))
         if self._streams is not None:
@@ -222,7 +222,10 @@ class ConnectionPool:
         return await attempts.run(attempt_in_time)
 
     def _endpoint(self, text: str) -> PoolEndpoint:
-        """Return the state of an endpoint, stored under its canonical URL."""
+        """Return the `PoolEndpoint` for the address `text`, and create it if necessary.
+
+        The pool stores it under the address's canonical URL.
+        """
         known = self._endpoints.get(text) or self.hold(self.credentials.endpoint(text))
         known.is_pinned = known.endpoint.name is None  # an address of a DNS name lives only while the name has it
         return known
@@ -401,7 +404,10 @@ class ConnectionPool:
             known.retire(max_idle)
 
     def start_background_tasks(self) -> None:
-        """Clean up every `cleanup_interval` seconds until `close`. Further calls do nothing."""
+        """Start a task that closes idle and old connections every `cleanup_interval` seconds, until the pool closes.
+
+        This does nothing if that task is already running.
+        """
         if not self.is_closed and (self._cleaner is None or self._cleaner.done()):
             self._cleaner = cancel_before_close(self._tasks.spawn(self._clean(), "pool clean-up"))
 

@@ -49,7 +49,10 @@ EMA_WEIGHT = 0.1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionStats:
-    """Statistics of one open connection. A call counts when it ends, and each attempt counts as a call."""
+    """Statistics of one open connection.
+
+    A call is counted when it ends. If a call is retried, each attempt is counted separately.
+    """
 
     created_at: float
     """When the connection was opened, in seconds of `time.time()`."""
@@ -98,7 +101,10 @@ _GONE_PATIENCE = 0.2
 
 
 class Observer(NamedTuple):
-    """The callbacks by which a balancer learns about an endpoint; see the methods of `Member`."""
+    """The callbacks that tell a load balancer when a call to an endpoint has ended, or a connection to it is lost.
+
+    The methods of `Member` with the same names describe them.
+    """
 
     call_ended: Callable[[Status | None, Stream | Exchange, OrbitError | None, float, bool], None]
     connection_left: Callable[[], None]
@@ -340,7 +346,10 @@ class PoolEndpoint:
     # ------------------------------------------------------------ upkeep
 
     def is_unused(self, max_idle: float) -> bool:
-        """Return whether the endpoint has no connection, dial, call or balancer, and was idle for `max_idle`."""
+        """Return whether the endpoint is not in use, and has not been used for `max_idle` seconds.
+
+        An endpoint is in use if it has a connection, a running dial or a call, or if a load balancer observes it.
+        """
         has_connections = self.assignment.open_connections or self.dialer.connections  # those that close, too
         is_busy = has_connections or self.assignment.dials or self.open_calls or self.observers
         return not is_busy and monotonic() - self.last_used >= max_idle
@@ -374,7 +383,7 @@ class PoolEndpoint:
         return ConnectError("the pool is closed", peer=self.endpoint.url, retryable=False)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the statistics as metrics."""
+        """Yield the statistics of the endpoint's connections and calls as metrics."""
         stats, assignment = self.stats, self.assignment
         is_unreachable = assignment.redial.failures > 0 and not stats.connections
         numbers = {

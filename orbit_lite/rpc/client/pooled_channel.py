@@ -96,7 +96,7 @@ class PooledChannel(CallMethods):
         return ClientCall(caller, method, metadata, deadline, _attempts=attempts, _make_attempts=make_attempts)
 
     def _attempts_of(self, method: Method, deadline: Deadline | None) -> PoolAttempts:
-        """Return the retry state for a call whose first attempt has begun on this channel."""
+        """Create the object that runs a call's retries. The call's first attempt has already begun on this channel."""
         endpoint = self._endpoint
         attempts = PoolAttempts(endpoint, endpoint.retry_rules(method.path), deadline, is_unary=method.is_unary)
         attempts.begin(self)
@@ -206,7 +206,10 @@ class PoolAttempts(Attempts[PooledChannel]):
             super().succeeded()
 
     async def ask(self, unary: UnaryMethod[Any], request: object, metadata: Metadata, channel: PooledChannel) -> Any:
-        """Retry a unary call once, and return the reply. If the call is traced, the retry gets a child span."""
+        """Make one further attempt of a unary call on `channel`, and return the reply.
+
+        If the call is traced, this attempt gets a child span.
+        """
         now = time.monotonic()
         timeout = inf if self.timeout is None else self.timeout
         sender = channel.caller(None, unary, now, self.deadline)

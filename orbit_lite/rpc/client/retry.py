@@ -51,16 +51,16 @@ class RetryBudget:
 
     @property
     def allows(self) -> bool:
-        """Whether a retry is allowed now."""
+        """Whether the retry budget allows a retry now: more than half of its tokens are left, or it is turned off."""
         return self._most == 0 or self.tokens > self._most / 2
 
     def succeeded(self) -> None:
-        """Note a successful call."""
+        """Add the tokens for one successful call to the retry budget."""
         self.tokens = min(self._most, self.tokens + self._ratio)
         self.is_full = self.tokens == self._most
 
     def failed(self) -> None:
-        """Note a failure that might be retried. Call this before you read `allows`."""
+        """Take one token from the retry budget for a failed call. Do this before you ask `allows` about its retry."""
         self.tokens = max(0.0, self.tokens - 1.0)
         self.is_full = False
 
@@ -74,7 +74,7 @@ class RetryPolicy:
 
     @property
     def backoff(self) -> Backoff:
-        """Delays between attempts."""
+        """The exponential backoff that gives the delays between the attempts of a call."""
         transport, config = self.transport, self.config
         return Backoff(
             transport.retry_backoff_initial,
@@ -109,11 +109,11 @@ class RetryPolicy:
         return error.executed is Executed.NO or idempotent
 
     def attempt_limit(self, *, failures: int, remaining: float, idempotent: bool, budget: RetryBudget) -> float | None:
-        """Return the seconds that the next attempt may take, or None if it has all the time that remains.
+        """Return the seconds that a call's next attempt may take, or None if only the call's deadline limits it.
 
         Args:
-            failures: number of attempts so far, all failed, from 0.
-            remaining: seconds until the deadline.
+            failures: how many attempts of the call have failed so far.
+            remaining: the seconds until the call's deadline.
         """
         limit = self.transport.attempt_timeout
         if limit is None or not idempotent:

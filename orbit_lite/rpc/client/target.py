@@ -137,7 +137,7 @@ class Target:
         return known
 
     def timers(self) -> Timers:
-        """Return the timers for deadlines of calls on the running event loop."""
+        """Return the `Timers` object that enforces the deadlines of calls. Each event loop gets a new such object."""
         loop = asyncio.get_running_loop()
         if self._timers is None or self._timers.loop is not loop:
             self._timers = Timers(loop)

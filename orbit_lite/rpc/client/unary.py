@@ -36,7 +36,10 @@ class Sender(Protocol):
     def target(self) -> Target: ...
 
     def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
-        """Send a whole request, or return None if that would have to wait."""
+        """Send a unary call's headers and message, and return the `Exchange` that will receive the response.
+
+        Return None, with nothing sent, if sending would have to wait.
+        """
 
     def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
         """Record the end of a call that has got its reply on the fast path.

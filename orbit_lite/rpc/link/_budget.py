@@ -45,7 +45,7 @@ class Reply(NamedTuple):
 
 
 class Holder(Protocol):
-    """A stream whose memory counts in the budget, and which the budget can end."""
+    """The interface of a stream that uses memory. If the memory budget is exceeded, `evict` may end the stream."""
 
     def evict(self, reason: str) -> None: ...
 
@@ -55,10 +55,12 @@ _EMPTY: dict[Any, Any] = {}
 
 
 class Load:
-    """A memory budget: counts the bytes that the streams of all connections buffer, and ends streams above the limit.
+    """A memory budget for the bytes that the streams of many connections buffer.
+
+    If the total exceeds the limit, this object ends streams to free memory.
 
     Args:
-        setting: the name of the limit, for errors.
+        setting: the name of the setting that sets the limit, for error messages.
         on_eviction: called with each stream that is ended.
     """
 
@@ -228,7 +230,10 @@ class Backlog(Watchers):
         self._next: asyncio.Handle | None = None
 
     def hold(self, stream: Holder, size: int) -> None:
-        """Charge `size` more bytes, at least one, to a stream. The caller must enforce the budget afterwards."""
+        """Count `size` more bytes of a stream's memory against the memory budget. `size` must be positive.
+
+        The budget may be exceeded afterwards. This method ends no streams, so the caller must enforce the limit.
+        """
         self.held = self.held or {}
         self.held[stream] = self.held.get(stream, 0) + size
         self.size += size
@@ -236,7 +241,10 @@ class Backlog(Watchers):
         self.load.backlogs[self] = None
 
     def free(self, stream: Holder, size: int) -> None:
-        """Subtract `size` bytes from a stream's charge. Does nothing if the stream has none, as after `forget`."""
+        """Stop counting `size` bytes of a stream's memory against the memory budget.
+
+        This does nothing if no bytes are counted for the stream, for example after `forget`.
+        """
         before = self.held.get(stream)
         if before is None:
             return
@@ -297,9 +305,10 @@ class Backlog(Watchers):
             turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
 
     def give_turn(self) -> None:
-        """Wake the first call in `wait_for_turn` whose method is no longer among the `busy_methods`.
+        """Wake one of the new calls that wait in `wait_for_turn` because memory is short.
 
-        Only one call is woken. That call schedules this method again, so the other calls follow one by one.
+        This picks the oldest call whose gRPC method is no longer among the `busy_methods`. The woken call schedules
+        `give_turn` again, so the other calls follow one by one.
         """
         busy = self.busy_methods()
         turn = next((turn for turn, method in self._turns.items() if method not in busy), None)
@@ -320,7 +329,7 @@ class Backlog(Watchers):
         self.requests.pop(stream, None)
 
     def begin_reply(self, stream: Holder, reply: Reply) -> None:
-        """Note that a stream's large reply is on its way."""
+        """Record that a stream has begun to send a large reply. Call `end_reply` when the sending is over."""
         self.replies = self.replies or {}
         self.replies[stream] = reply
 

@@ -45,7 +45,10 @@ class StreamReset(Exception):
         self.reason = reason
 
     def again(self) -> StreamReset:
-        """Return a fresh copy of this error to raise. The stored error would keep its traceback's frames alive."""
+        """Return a fresh copy of this error, to be raised in its place.
+
+        The stream stores this error. If it were raised itself, it would get a traceback, and keep those frames alive.
+        """
         return StreamReset(self.code, by_peer=self.by_peer, reason=self.reason)
 
 
@@ -129,10 +132,10 @@ def was_unseen(ending: Ending) -> bool:
 
 
 def deadline_passed(executed: Executed) -> DeadlineExceeded:
-    """Return the error of a call that took too long.
+    """Return the DeadlineExceeded error for a call whose deadline has passed.
 
     Args:
-        executed: NO if nothing was sent.
+        executed: whether the server has run the call. Pass NO if the request was never sent.
     """
     when = " before it was sent" if executed is Executed.NO else ""
     return DeadlineExceeded(f"the call's deadline passed{when}", executed=executed)
@@ -146,9 +149,10 @@ def undecodable(error: OrbitError) -> Internal:
 
 
 def forget_frames(error: BaseException) -> None:
-    """Remove the tracebacks of an error and of its causes: their frames hold the message that was read.
+    """Remove the tracebacks of an error and of its causes, to free memory.
 
-    Otherwise the message would live as long as the error, or until the garbage collector runs.
+    The stack frames in a traceback may refer to a received gRPC message. That message would otherwise stay in memory
+    as long as the error, or until the garbage collector runs.
     """
     cause: BaseException | None = error
     while cause is not None:

@@ -72,7 +72,11 @@ class Hush:
 
 
 def _may_wait(h2: Http2) -> bool:
-    """Return whether the pending output has only control frames, and the server can keep sending without them."""
+    """Return whether a client can delay its pending output without holding up the server.
+
+    That requires that the output consists of a few control frames only. The server must also have room left in its
+    flow-control windows, even without the WINDOW_UPDATE frames in that output.
+    """
     out, at = h2.out, 0
     if len(out) > MOST_BYTES:
         return False

@@ -87,7 +87,11 @@ class Inbox:
             self.watch()
 
     def wake(self, waiters: Iterable[Wakeup]) -> None:
-        """Wake tasks in the event loop's next iteration or, if received data is being handled, right after that."""
+        """Wake the given tasks soon.
+
+        If this object is handling received data, the tasks run as soon as it has finished. Otherwise they run in the
+        event loop's next iteration.
+        """
         if self._outbox.is_answering:
             self._woken += waiters
         else:
@@ -122,7 +126,7 @@ class Inbox:
             self.watch()
 
     def close(self) -> None:
-        """Stop reading."""
+        """Stop handling received data: cancel the timeout for a slow peer, and any postponed handling of events."""
         for handle in (self._timer, self._more):
             if handle is not None:
                 handle.cancel()

@@ -122,7 +122,7 @@ class KeepAlive:
         self._handle: asyncio.TimerHandle | None = None
 
     def watch(self, connection: Watched) -> None:
-        """Begin to watch a connection."""
+        """Begin to check a connection regularly, so that it gets a PING if it is silent for too long."""
         self._watched.add(connection)
         self._look_at(self._loop.time() + self._interval)
 

@@ -100,7 +100,7 @@ class Outbox:
         return 0 if self.is_paused else self._h2.room(stream)
 
     def flush(self) -> None:
-        """Hand the collected output to the transport, unless that is paused."""
+        """Write the connection's pending output to the transport, unless the transport has paused writing."""
         self._unsent = 0
         transport = self.transport
         if transport is None or not self._h2.out or self.is_paused or transport.is_closing():
@@ -158,7 +158,7 @@ class Outbox:
         self._hush = self._hush or Hush(self._loop, self._h2, self.flush)
 
     def close(self) -> None:
-        """Cancel the scheduled flushes."""
+        """Cancel any scheduled write of the connection's pending output."""
         if self.turn is not None:
             self.turn.cancel()
         if self._hush is not None:

@@ -95,7 +95,7 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self.step()
 
     def step(self) -> None:
-        """Continue the handshake."""
+        """Advance the TLS handshake with the data received so far. If it completes, create the HTTP/2 connection."""
         self._is_waiting = False
         try:
             self._tls.do_handshake()
@@ -182,7 +182,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self.give_up("the peer sends too much")
 
     def _speak_plainly(self, connection: asyncio.BufferedProtocol, nbytes: int) -> None:
-        """Hand the socket to a connection without TLS. Its first `nbytes` bytes are in the shared read buffer."""
+        """Hand the socket over to `connection`, for a client that speaks HTTP/2 without TLS.
+
+        The client's first `nbytes` bytes have already been read into the shared read buffer. They are passed on, too.
+        """
         if self._handshakes is not None:
             self._handshakes.end(self)
         if self._socket is not None and not self._is_closing:
@@ -191,9 +194,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             connection.buffer_updated(nbytes)
 
     def _read(self) -> None:
-        """Decrypt the received bytes into the shared read buffer, and pass them to the connection.
+        """Decrypt the received bytes, and pass the plaintext to the HTTP/2 connection.
 
-        The buffer may be overwritten, since its encrypted content was copied to `_incoming`.
+        The plaintext is written to the same read buffer in which the encrypted bytes have arrived. That is safe,
+        because those bytes were already copied to `_incoming`.
         """
         connection, tls, incoming, buffer = self._connection, self._tls, self._incoming, self._buffer
         if connection is None:
@@ -378,7 +382,10 @@ class Handshakes:
                 return
 
     def disown(self) -> None:
-        """In a forked child, detach from the sockets of all handshakes, so that only the parent continues them."""
+        """In a forked child process, give up the inherited sockets of all open TLS handshakes.
+
+        The parent process continues these handshakes undisturbed.
+        """
         for transport in list(self._open):
             self.end(transport)
             disconnect(transport.get_extra_info("socket"))

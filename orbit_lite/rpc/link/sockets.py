@@ -67,7 +67,10 @@ def has_unread(transport: asyncio.BaseTransport) -> bool:
 
 
 def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator[memoryview]:
-    """Read what the peer sent before it closed the connection. asyncio stops reading as soon as a write fails."""
+    """Yield the data that the peer sent before it closed the connection, and that asyncio has left unread.
+
+    Such data can remain because asyncio stops reading from a socket as soon as a write to it fails.
+    """
     lost = transport.get_extra_info("socket")
     if lost is None or transport.get_extra_info("ssl_object") is not None:
         return
@@ -136,9 +139,10 @@ def tune(connection: socket.socket | None, settings: ConnectionSettings) -> None
 
 
 def _set_option(connection: socket.socket, level: int, option: int | None, value: int) -> bool:
-    """Set an option, and return whether the system has it and takes it. Otherwise the system's default applies.
+    """Try to set a socket option, and return whether that has worked. If not, the system's default applies.
 
-    A sandbox may refuse single options. macOS refuses all once the peer has reset the connection.
+    The system may lack the option, and a sandbox may refuse it. macOS refuses all options once the peer has reset the
+    connection.
     """
     if option is None:
         return False

@@ -61,7 +61,10 @@ class Expiry:
         self._handle: asyncio.TimerHandle | None = None
 
     def add(self, one: Expiring, when: float) -> None:
-        """Set the deadline of `one`. Its `expire` is called at `when` or up to TICK later."""
+        """Set the deadline of the call `one` to the monotonic time `when`.
+
+        The call's method `expire` runs at that time, or up to `TICK` seconds later.
+        """
         one.expires = when
         if when < self.earliest:
             self._look_at(when)
@@ -124,7 +127,7 @@ class Timer:
             self._timers.forget(self._key)
 
     def fire(self) -> None:
-        """Call the callback."""
+        """Remove this timer from the pending timers, and run its callback."""
         self._bucket.discard(self)
         if self._callback is not None:
             self._callback()
@@ -157,10 +160,9 @@ class Timers(Expiry):
         return timer
 
     def forget(self, key: float) -> None:
-        """Cancel the underlying timer of the event loop if no callback is pending any more. Only `Timer` calls this.
+        """Cancel the event loop's timer if this object has no pending callbacks left. A cancelled `Timer` calls this.
 
-        As an exception, the underlying timer is not cancelled if it is due within a minute. It then fires, and finds
-        nothing to do.
+        If the event loop's timer is due within a minute, it is left running. It then fires, and finds nothing to do.
         """
         if not self._bucket and self.earliest > monotonic() + _SOON:
             self.stop()

@@ -43,7 +43,7 @@ class _Turns:
             await waiter
 
     def spend(self, size: int) -> None:
-        """Count bytes that were unpacked."""
+        """Count `size` decompressed bytes against the limit for the event loop's current iteration."""
         self._left -= size
         if self._next is None:
             self._next = self._loop.call_soon(self._begin)
@@ -77,7 +77,10 @@ class Unpacker:
         self._turns = turns
 
     async def unpack(self, packed: bytes, max_size: int) -> bytes:
-        """Return the content of a compressed message. Raises ResourceExhausted and Internal like `decompress`."""
+        """Decompress a message, and return its bytes.
+
+        Raises ResourceExhausted if the result is larger than `max_size` bytes, and Internal if `packed` is damaged.
+        """
         content = BytesIO()  # unlike a join of pieces, it needs no second copy
         async with self._lock:
             steps = decompress(packed, max_size)

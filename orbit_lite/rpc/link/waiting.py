@@ -83,7 +83,7 @@ class Watchers:
         self._futures: list[asyncio.Future[None]] | None = None
 
     async def wait(self) -> None:
-        """Wait until something may have changed."""
+        """Wait until the next call of `wake`. Afterwards, check whether the change that you wait for has happened."""
         waiter = asyncio.get_running_loop().create_future()
         futures = self._futures = self._futures or []
         futures.append(waiter)

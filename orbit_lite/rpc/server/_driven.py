@@ -67,11 +67,11 @@ class _AnyPath(dict[str, Route]):
 
 
 class DrivenServer(Server):
-    """A server that gives every call to one handler.
+    """A gRPC server that passes all calls to the same handler, whichever method they name.
 
     Args:
-        max_receive: the most bytes of a request.
-        max_send: the most bytes of a reply.
+        max_receive: the size limit of a request message, in bytes.
+        max_send: the size limit of a reply message, in bytes.
     """
 
     def __init__(

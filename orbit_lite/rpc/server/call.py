@@ -247,7 +247,7 @@ class ServerCall(Generic[Q, R]):
 
     @property
     def caller(self) -> Caller | None:
-        """The identity that a guard has set, else the one in the peer's certificate."""
+        """The client's identity. A guard (an access check) may set it. Otherwise it comes from the certificate."""
         return self.identity or self.stream.peer.identity
 
     @property
@@ -294,7 +294,7 @@ class ServerCall(Generic[Q, R]):
         return decoded
 
     def _use_bytes(self) -> None:
-        """Receive and send further messages as bytes: for a handler that decodes and encodes them itself."""
+        """Switch this call to raw bytes as messages, for a handler that does its own decoding and encoding."""
         usual = self._served
         method = Method.of(self.method.path, self.method, bytes, bytes)
         is_packed = self._frame is usual.frame_packed
@@ -311,7 +311,11 @@ class ServerCall(Generic[Q, R]):
         return message
 
     def take_request(self) -> Q | None:
-        """Return the request of a unary call if it is complete and was not taken yet. Raises as `recv_message`."""
+        """Fast path: return the request message of a unary call without waiting.
+
+        Return None unless the message has arrived in one piece, and has not been read yet. Raises the same errors as
+        `recv_message`.
+        """
         if self._received or self.method.client_streaming:
             return None
         whole = self.stream.take_whole(self._served.max_size)
@@ -363,9 +367,9 @@ class ServerCall(Generic[Q, R]):
         self._has_initial_metadata = True
 
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None:
-        """Add metadata to the trailers, which are sent on success and on failure.
+        """Add metadata to the response's trailers, which are sent whether the call succeeds or fails.
 
-        Raises MetadataError, and Cancelled if the call has ended.
+        Raises MetadataError for invalid metadata, and Cancelled if the call has already ended.
         """
         headers = as_metadata(metadata).encode()
         if self.is_over:
@@ -421,7 +425,10 @@ class ServerCall(Generic[Q, R]):
         await self.stream.share()
 
     def _send_now(self, message: R) -> bool:
-        """Send a stream's reply if that needs no wait, and return whether it was sent. Raises like `send_message`."""
+        """Send a message of the reply stream if that is possible without waiting, and return whether it was sent.
+
+        Raises the same errors as `send_message`.
+        """
         return self._may_send_now and self.stream.send_now(self._frame(message), is_alone=True)
 
     def _send_if_room(self, message: R) -> bool:
@@ -506,7 +513,7 @@ class ServerCall(Generic[Q, R]):
     # ---------------------------------------------------------------- used by the server
 
     def copy_metadata(self, other: ServerCall[Q, R]) -> None:
-        """Take over the initial and trailing metadata that was added to another call."""
+        """Replace the initial and trailing metadata of this call's response with those of the call `other`."""
         self.opening, self.closing = other.opening, other.closing
         self._has_initial_metadata = other._has_initial_metadata
 
@@ -584,9 +591,9 @@ class ServerCall(Generic[Q, R]):
         log.warning("the status of %s is sent without some of its details or metadata: %s", self.method.path, error)
 
     def finish_at_once(self) -> bool:
-        """Send the reply that `hold` has buffered, and the status OK, in one write.
+        """Send the buffered unary reply (see `hold`) and the status OK in one write, and return True.
 
-        Return False if that is not possible: use `flush_reply` and `finish` then.
+        Return False if that is not possible now. The caller must then use `flush_reply` and `finish` instead.
         """
         reply, stream = self._reply, self.stream
         if reply is None or self.status is not None or self.is_abandoned or not stream.receive_ended:

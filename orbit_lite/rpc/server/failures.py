@@ -22,13 +22,13 @@ in_forked_child(_references.seed)
 
 
 def status_of(exception: BaseException) -> StatusReply:
-    """Return the status, text and metadata that the caller gets for an exception.
+    """Return the status, text and metadata that the client gets for an exception that a handler has raised.
 
-    - An OrbitError is sent with its class, code and text, a GRPCError with its code and text.
-    - Any other exception becomes UNKNOWN, as in every gRPC library. Exception texts quote data, so the caller gets only
-      the class name and a reference id. The log has the rest under that id.
+    - An OrbitError is sent with its class, code and text. A GRPCError is sent with its code and text.
+    - Any other exception becomes UNKNOWN, as in every gRPC library. Its text may contain private data, so the client
+      gets only the class name and a reference id. The server logs the whole exception under that id.
 
-    The server handles a call's deadline and cancellation elsewhere.
+    This function is not used when a call is cancelled or reaches its deadline.
     """
     if isinstance(exception, OrbitError):
         told = told_to_caller(exception)

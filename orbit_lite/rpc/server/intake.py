@@ -36,9 +36,10 @@ class Intake:
         self._due_since: float | None = None  # when the client last made progress on the current message
 
     async def next(self) -> bytes | None:
-        """Return the next message as it was sent, compressed or not, or None at the end of the request.
+        """Return the client's next message without decompressing it, or None at the end of the request.
 
-        Raises what MessageReader raises, what ended the stream, and DeadlineExceeded if a message takes too long.
+        Raises DeadlineExceeded if a message takes too long to arrive, and the errors of `MessageReader` if it is too
+        large or malformed. If the HTTP/2 stream has failed, raise the stream's error.
         """
         stream, reader = self._stream, self._reader
         while (message := reader.next()) is None:

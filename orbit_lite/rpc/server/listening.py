@@ -34,7 +34,7 @@ _Listener = asyncio.Server | ThreadListener
 
 
 class _Refused(asyncio.Protocol):
-    """Closes a connection that the server could not take."""
+    """An asyncio protocol that closes its connection at once. It is used if setting up a connection has failed."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.close()
@@ -192,7 +192,7 @@ class Listeners:
         self._paths.clear()
 
     async def wait_closed(self) -> None:
-        """Wait until all listeners are closed, but only briefly."""
+        """Abort any open TLS handshakes, and wait until the listeners are closed, at most a second for each."""
         self.handshakes.close()
         for listener in self._open:
             # Since Python 3.12 this also waits for all connections.

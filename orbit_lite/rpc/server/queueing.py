@@ -49,7 +49,7 @@ class QueueWatch:
         self._alert_until = self._warned_at = -inf
 
     def inspect(self, stream: Stream, head: HeaderBlock) -> StatusReply | None:
-        """Return the status with which to shed a new call, or None if it may start."""
+        """Decide whether a new call must be refused because of overload. Return the status to refuse it, or None."""
         now = stream.loop.time()
         arrived = min(stream.connection.last_received, self._tick_at)
         self.is_due = self._is_alert(now - arrived, now)
@@ -82,6 +82,6 @@ class QueueWatch:
             self._timer, self._tick_at = None, inf
 
     def close(self) -> None:
-        """Stop the timer."""
+        """Cancel the timer that measures the event loop's delay."""
         if self._timer is not None:
             self._timer.cancel()

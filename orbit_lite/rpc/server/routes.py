@@ -37,7 +37,13 @@ class Servable(Protocol):
 
 @dataclass(slots=True)
 class Route:
-    """One served method with its handler, its guards, and its fast path if it has one."""
+    """An entry in a server's table of gRPC methods.
+
+    Attributes:
+        func: the method's handler.
+        guards: the checks that run before the handler.
+        shortcut: the method's fast path, which answers requests in batches. None if it has none.
+    """
 
     method: Method
     func: Callable[[ServerCall[Any, Any]], Awaitable[None]]

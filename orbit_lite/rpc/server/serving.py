@@ -93,7 +93,12 @@ _DRAINING = StatusReply(
 
 @dataclass(frozen=True, slots=True)
 class DrainResult:
-    """How many calls of a drain ended by themselves, and how many were cancelled after the grace period."""
+    """The result of `Server.drain`, the graceful shutdown of a server.
+
+    Attributes:
+        finished: how many running calls ended by themselves.
+        cancelled: how many calls were cancelled because the grace period had passed.
+    """
 
     finished: int
     cancelled: int
@@ -385,7 +390,10 @@ class Server:
                 self._start(stream, head, self._routes[head.path])
 
     def _take_shortcut(self, connection: Connection, requests: RequestsReceived) -> Run:
-        """Answer the first requests of a batch by their method's fast path, if any. Return the other requests."""
+        """Answer as many requests of a batch as possible on the fast path, and return the remaining requests.
+
+        All requests of a batch call the same gRPC method. If that method has no fast path, they are all returned.
+        """
         head: RequestHead | None = requests.head.memo
         run = requests.run
         if head is None or (shortcut := (route := self._routes[head.path]).shortcut) is None or route.served is None:
@@ -419,7 +427,10 @@ class Server:
             stream.release()
 
     def _start(self, stream: Stream, head: RequestHead, route: Route) -> None:
-        """Run the handler in a task of its own. If the request is complete, the task starts at once."""
+        """Run a new call's handler in a task of its own.
+
+        If the whole request has arrived, the task starts eagerly where possible, instead of in a later loop iteration.
+        """
         served = route.served
         if served is None:
             stats = self.stats.method(head.path) if self._counts else None
@@ -442,7 +453,7 @@ class Server:
             self._expiry.add(call, deadline.at)
 
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
-        """Run a call's handler, and end the call with the result."""
+        """Run a call's guards and its handler. Then send the call's status: OK, or the error that was raised."""
         call.has_begun = True
         if call.task is None and (task := asyncio.current_task(stream.loop)) is not None:  # it has started at once
             call.task = task

@@ -34,7 +34,11 @@ class Shedder:
         self._struck_at = self._late_at = -inf
 
     def admit(self, arrived: float, now: float) -> bool:
-        """Return whether a call that is next in the queue may start. Times are monotonic seconds."""
+        """Return True if a queued call may start now, and False if the overloaded server should refuse it.
+
+        Args:
+            arrived: when the call reached the server. Like `now`, this is in monotonic seconds.
+        """
         if now - arrived > self.limit:
             if arrived - self._late_at > _CLEAR * self.limit:
                 self._strikes = 0

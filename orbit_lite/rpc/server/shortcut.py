@@ -59,10 +59,10 @@ class Remainder:
 
 
 class Shortcut:
-    """The fast path of one unary method, which answers a batch of requests without a stream for each.
+    """The fast path of one unary method. It answers a batch of requests without creating a `Stream` for each request.
 
     Attributes:
-        pause: the number of coming batches for which the fast path is skipped.
+        pause: how many of the next batches bypass the fast path, and go to the method's normal handler.
     """
 
     __slots__ = ("_answer", "_guards", "pause")

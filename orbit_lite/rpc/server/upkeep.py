@@ -45,12 +45,15 @@ class Upkeep:
 
     @property
     def interval(self) -> float:
-        """Seconds between two checks."""
+        """The seconds between two checks of the connections' ages and idle times."""
         limits = [self._config.max_connection_idle, self._config.max_connection_age, CERTIFIED_AGE]
         return max(min(limit for limit in limits if limit is not None) / _LOOKS, 0.01)
 
     def look(self, connections: Iterable[Connection], now: float) -> None:
-        """Retire connections that are idle or open for too long, and close those whose grace has passed."""
+        """Ask the clients of connections that are too old, or idle for too long, to reconnect.
+
+        If an old connection is still open after `max_connection_age_grace` more seconds, close it.
+        """
         config = self._config
         for connection in list(connections):
             age = now - connection.made_at
@@ -102,9 +105,9 @@ class Upkeep:
         return True
 
     def limit_owner(self, connections: Iterable[Connection], new: Connection) -> None:
-        """If the peer that has opened the connection `new` now has too many connections, close one of them.
+        """Enforce the limit on connections per peer, after the connection `new` was opened.
 
-        The connection to close is chosen by the same rules as in `make_room`.
+        If the peer of `new` now has too many connections, close one of them. `make_room` describes how it is chosen.
         """
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
         if len(own) > self.max_own_connections:

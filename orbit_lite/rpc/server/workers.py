@@ -71,7 +71,7 @@ class Worker:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether this process has to end."""
+        """Whether this worker process has been told to stop."""
         return self._stopping.is_set()
 
     async def stopping(self) -> None:
@@ -168,7 +168,7 @@ class _Place:
         self.failures = 0
 
     def failed(self, now: float) -> float:
-        """Note that the worker died or could not start. Return the seconds until the next start."""
+        """Record that the worker process has died or could not start. Return the seconds until it is started again."""
         self.failures += 1
         delay = RESTART.after(self.failures, random.random())
         self.next_start = now + delay
@@ -316,7 +316,11 @@ def _work(
     copies: Iterable[_ConnectionBase[bytes, bytes] | socket.socket],
     grace: float,
 ) -> None:
-    """Run a worker process."""
+    """The entry point of a worker process: run the user's `main` on a new event loop.
+
+    Args:
+        copies: the pipes and sockets that the worker has inherited from its parent, and must close.
+    """
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches all processes; the parent tells the workers to stop
     for copy in copies:

@@ -155,7 +155,7 @@ class PermissionDenied(RpcError, AuthenticationError):
 
 
 class ResourceExhausted(RpcError):
-    """A limit was reached: a message's size, a quota, a queue."""
+    """The call has hit a limit. For example, a message is too large, a quota is used up, or a queue is full."""
 
     code = Status.RESOURCE_EXHAUSTED
     orb_code = "ORB-2008"
@@ -179,7 +179,10 @@ class Aborted(RpcError):
 
 
 class OutOfRange(RpcError):
-    """A position is past the end. Orbit-RS also sends this for a request larger than its limit."""
+    """The call went beyond a valid range, for example by reading past the end of a file.
+
+    Orbit-RS also sends this status for a request that is larger than its size limit.
+    """
 
     code = Status.OUT_OF_RANGE
     orb_code = "ORB-2011"
@@ -284,10 +287,14 @@ def rpc_error(
 
 
 def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]:
-    """Return an error class that derives from the class that the peer has raised, and from the class of its status.
+    """Return an error class that derives from both `raised` and `by_status`, so that callers can catch either.
 
     Return just `by_status` if `raised` adds nothing, or if `raised` is a NetworkError: such an error concerns one of
     the peer's own connections, not our connection to the peer.
+
+    Args:
+        raised: the class of the error that the peer has raised.
+        by_status: the class that stands for the call's gRPC status.
     """
     if issubclass(raised, RpcError | NetworkError) or issubclass(by_status, raised):
         return by_status

@@ -291,7 +291,7 @@ class MessageReader:
 
     @property
     def held(self) -> int:
-        """Bytes received of an incomplete message."""
+        """How many bytes of the current message have arrived so far; 0 if no message is incomplete."""
         return self._held if self._pieces and self._held < self._wanted else 0
 
     @property

@@ -236,7 +236,10 @@ def _size(headers: Iterable[tuple[str, str]]) -> int:
 
 
 def details_header(details: bytes) -> tuple[str, str]:
-    """Return the trailer for encoded details. Raises SerializationError if they are too large."""
+    """Return the name and value of the trailer that carries a status's encoded details.
+
+    Raises SerializationError if the details are too large.
+    """
     value = Metadata([("details-bin", details)]).encode()[0][1]
     if len(value) > DETAILS_LIMIT:
         raise SerializationError(f"the status details take {len(value)} bytes in base64; the limit is {DETAILS_LIMIT}")
@@ -288,10 +291,10 @@ def _request_head(path: str, scheme: str, authority: str, timeout: str | None, u
 class RequestHeads:
     """Builds and caches the request headers of one channel.
 
-    Calls of the same method with the same timeout share their headers, and so the HPACK encoding of these.
+    Calls of the same method with the same timeout get the same headers. So their HPACK encoding can be reused, too.
 
     Args:
-        packed: the grpc-encoding of the messages. True means gzip.
+        packed: the compression of the request messages, for the header grpc-encoding. True means gzip.
         metadata: is sent with every request.
     """
 
@@ -313,7 +316,7 @@ class RequestHeads:
         self._last: tuple[Headers, Metadata, Headers] = (), NOTHING, ()  # headers, added metadata, and their sum
 
     def request(self, path: str, timeout: float | None, metadata: Metadata) -> Headers:
-        """Return the headers of a request, from the cache if possible. They equal the result of `request_headers`."""
+        """Return a request's HTTP/2 headers as the function `request_headers` builds them, but cached if possible."""
         low, high, head = self._recent.get(path, _NOT_RECENT)
         if timeout is None:
             head = self._head(path, None)
@@ -330,7 +333,7 @@ class RequestHeads:
         return whole
 
     def _set_extra(self, metadata: Metadata) -> None:
-        """Send this metadata with every request from now on, in place of what was set before."""
+        """Add this metadata to every request from now on. It replaces the metadata from this method's previous call."""
         if (extra := metadata.encode()) != self._extra:
             self._extra = extra
             self._known.clear()
@@ -385,7 +388,7 @@ def is_error_page(head: HeaderBlock) -> bool:
 
 
 def encoding_of(block: HeaderBlock) -> str:
-    """Return the grpc-encoding of a request's or response's headers."""
+    """Return the compression that the header grpc-encoding names, or "identity" if `block` lacks that header."""
     return dict(block.fields).get("grpc-encoding", IDENTITY)
 
 

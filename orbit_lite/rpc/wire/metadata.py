@@ -186,7 +186,7 @@ NOTHING = Metadata()
 
 
 def as_metadata(given: MetadataLike | Metadata | None) -> Metadata:
-    """Return the given metadata as Metadata that can be sent. Raises MetadataError."""
+    """Convert `given` to a `Metadata` object. Raises MetadataError if a name or a value cannot be sent."""
     if given is None:
         return NOTHING
     metadata = given if isinstance(given, Metadata) else Metadata(given)
@@ -210,7 +210,7 @@ def decode_message(text: str) -> str:
 
 
 def _is_name(name: object) -> bool:
-    """Return whether this may be the name of metadata. Callers without a type checker may pass anything."""
+    """Return whether `name` is a string that is valid as a key of gRPC metadata. Any other object gives False."""
     return isinstance(name, str) and _NAME.fullmatch(name) is not None
 
 

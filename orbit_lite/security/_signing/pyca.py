@@ -17,7 +17,13 @@ __all__ = ["by_package"]
 
 
 def by_package(subject: Subject, begins: int, issuer: Pair | None, key: str) -> Pair:
-    """Sign a certificate that is valid from `begins`. Generate a key if `key` is empty. See `tools.sign`."""
+    """Sign a certificate by means of the package `cryptography`, and return the certificate with its key.
+
+    Args:
+        begins: the start of the certificate's validity, in seconds since 1970.
+        issuer: the signing CA. None makes a self-signed certificate.
+        key: an existing key to certify, as PEM. If it is empty, a new key is generated.
+    """
     private = _load(key) if key else ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject.name)])
     signer, signer_name, signer_key = private, name, private.public_key()

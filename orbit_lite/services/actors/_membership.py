@@ -66,7 +66,7 @@ class MembershipTokens:
         return replace(node, capabilities=replace(node.capabilities, tags=tags))
 
     def update(self) -> None:
-        """Read the membership tokens of the current members."""
+        """Reload the membership tokens (random ids that identify members) from the cluster's current member list."""
         founding = self.founding()
         # Of two members at one address, the running one counts.
         nodes = [view.node for view in sorted(self._members(), key=lambda view: view.reachable)]
@@ -117,13 +117,17 @@ class MembershipTokens:
         self.check_sender(senders)
 
     def own(self) -> list[str]:
-        """Return the membership tokens of this node."""
+        """Return this node's membership tokens: the random ids that show that it belongs to this cluster."""
         if not self._own:
             self.update()
         return self._own
 
     def check_sender(self, senders: list[str]) -> None:
-        """Raise ClusterError if a caller has sent membership tokens, and none of them belongs to a member."""
+        """Raise ClusterError if the membership tokens that a caller has sent show that it is not part of this cluster.
+
+        A membership token is a random id of a cluster member. The check passes if one of `senders` belongs to a member,
+        or if the list is empty.
+        """
         if not self._knows(senders):
             self.on_stranger()
             raise _refusal(

@@ -66,7 +66,11 @@ class Probes:
         self._tasks = Tasks()
 
     async def describe(self, url: str, *, is_optional: bool = False) -> tuple[NodeId, tuple[int, ...]]:
-        """Return the shard that answers at the URL, and the ports of its node's shards. Raises OrbitError."""
+        """Ask the shard at `url` for its id and the ports of all shards of its node. Raises OrbitError.
+
+        Args:
+            is_optional: True if this node can do without the port. A failed dial is then not logged as a warning.
+        """
         channel = self._pool.channel(url, retry=False)
         self._pool.hold(channel.endpoint).is_optional = is_optional
         answer = await describe(self._pool, url, _PROBE_TIMEOUT)
@@ -98,7 +102,11 @@ class Probes:
 
 
 class ShardPort:
-    """The port of one shard of another node, and whether it is usable. It is probed only while calls need it."""
+    """Tracks whether the port of one shard of another node is reachable.
+
+    It finds out by probes: requests that ask the port which shard listens there. Probes are sent only while calls
+    need the port.
+    """
 
     def __init__(self, shard: NodeId, url: str, ports: tuple[int, ...], probes: Probes) -> None:
         self.shard = shard
@@ -110,13 +118,16 @@ class ShardPort:
         self._probe: asyncio.Task[None] | None = None
 
     def is_usable(self) -> bool:
-        """Return whether the shard answered the last probe, and start the next one if it is due."""
+        """Return whether the shard's port has answered the last probe, a request that tests the port.
+
+        If the next probe is due, also start it in the background.
+        """
         if monotonic() >= self._next_probe and self._probe is None:
             self._probe = self._probes.spawn(self._check(), f"probe {self.shard}")
         return bool(self._is_usable)
 
     def failed(self) -> None:
-        """Avoid the port until it answers a probe again."""
+        """Treat the shard's port as unusable until it answers a probe (a test request) again."""
         self._is_usable, self._next_probe = False, 0.0
 
     async def _check(self) -> None:

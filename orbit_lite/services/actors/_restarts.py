@@ -28,7 +28,7 @@ class Restarts:
         self._hosts: dict[NodeId, _Host] = {}
 
     def note(self, members: Sequence[NodeView], now: float) -> None:
-        """Update the hosts from the current list of members. Call it after each change of the members."""
+        """Record which actor types each member hosts. Call this whenever the cluster's list of members changes."""
         listed = {view.node.id for view in members}
         self._hosts = {
             node_id: _Host(host.types, min(host.until, now + _RESTART))

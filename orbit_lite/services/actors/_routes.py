@@ -102,7 +102,7 @@ class Routes:
         self._probes.spawn(self._look_for_strangers(), "look for new members")
 
     async def close(self) -> None:
-        """Stop tracking the members and probing their ports."""
+        """Cancel the background tasks that track the cluster's members and test the ports of their shards."""
         await self._probes.close()
         self._sharded = {}
 
@@ -225,11 +225,11 @@ class Routes:
         return directory.permit() is not None and node_id not in running
 
     def home_for_callers(self, shard: NodeId, endpoint: str) -> tuple[NodeId, str] | None:
-        """Return the id and URL that a reply gives to the client, so that it can call the actor directly next time.
+        """Return the id and URL at which a client can call an actor directly, to be put into a forwarded call's reply.
 
-        For an actor on this node, that is the actor's shard and the shard's port. For an actor on another node, it
-        is that node and its main port, since only a node itself tells clients about its shards' ports. Return None
-        if the port is not known. The reply then contains no address.
+        For an actor on this node, the result names the actor's shard and that shard's port. For an actor on another
+        node, it names that node and its main port, because each node advertises only the ports of its own shards.
+        Return None if the port is not known. The reply then contains no address.
 
         Args:
             shard: the shard that has answered the call.
@@ -245,9 +245,9 @@ class Routes:
         return node, endpoint if known is None else known.url
 
     async def locate(self, shard: NodeId) -> tuple[NodeId, str] | None:
-        """Return the id and URL that a client should use to call the given shard or node directly.
+        """Return the id and URL that a client should use to reach `shard` directly, which may also be a node's id.
 
-        Return None if `shard` is the shard that this object runs on, or if its address is not known.
+        Return None if `shard` is the local shard, or if its address is not known.
         """
         try:
             return None if shard == self._shard else self.home_for_callers(shard, await self.resolve_node(shard))

@@ -156,7 +156,10 @@ class OrbitConnectionService(ConnectionServiceBase):
         return sum(cut)
 
     async def run(self, message: Message, request: InvocationRequest) -> JsonText:
-        """Return the result of one invocation. Raises whatever the handler does."""
+        """Call an actor's method for one invocation from Orbit-RS's stream, and return the result.
+
+        An invocation that is addressed to another node is forwarded there. Any error of the call is raised unchanged.
+        """
         request = check_invocation(request, self._allow)
         if isinstance(message.target, RoutedUnicast) and (goal := message.target.path[-1]) != self.node_id:
             if self._relay is None:

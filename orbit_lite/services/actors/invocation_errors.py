@@ -29,10 +29,10 @@ _PREFIXES: dict[type[OrbitError], str] = {DrainingError: "draining: ", Overloade
 
 
 def write_error(error: BaseException) -> InvocationError:
-    """Return the reply for an exception that ended an invocation.
+    """Convert the exception of a failed call to an actor into the error reply for the caller.
 
-    An OrbitError was raised for the caller, so its text is sent. Other texts may quote data: we send only the name of
-    the class, with a reference id under which our log has the rest.
+    The text of an OrbitError is meant for the caller, so it is sent. The text of any other exception may contain
+    private data. So the reply has only its class name and a reference id, and this node logs the rest under that id.
     """
     if not isinstance(error, OrbitError):
         error = InternalError(status_of(error).message)

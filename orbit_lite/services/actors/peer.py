@@ -116,10 +116,10 @@ class ActorPeer:
         return self._channel.ask(self._invoke, call, timeout, NOTHING if metadata is None else as_metadata(metadata))
 
     def must_resend(self, call: bytes, error: OrbitError) -> bool:
-        """Return whether a failed call must be resent because the node speaks only Orbit-RS's stream.
+        """Return whether a call has failed only because the node supports nothing but Orbit-RS's older protocol.
 
-        If so, the call has not run, and `ask` uses the stream from now on. In any case, `error.method` is set to the
-        actor's method.
+        If so, the call has not run, and the caller must send it again. `ask` uses the older protocol from now on. In
+        any case, `error.method` is set to the actor's method.
         """
         is_grpc = error.method == INVOKE  # errors of Orbit-RS's stream have the actor's method already
         if is_grpc or error.method is None:
@@ -167,7 +167,10 @@ class ActorPeer:
         return write_result(await self._stream.invoke(request, attempts=attempts, timeout=timeout))
 
     async def close(self) -> None:
-        """Close the stream, if any, and wait until it ends. The channel stays open: its owner closes it."""
+        """Close the gRPC stream of Orbit-RS's older protocol, if it is in use, and wait until it ends.
+
+        The channel stays open: its owner must close it.
+        """
         self._is_closed = True
         if self._has_stream_only:
             await self._stream.close()

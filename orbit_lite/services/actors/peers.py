@@ -180,7 +180,7 @@ class PeerStreams:
             self.on_forget(node_id)
 
     def forget_shard(self, shard: NodeId) -> None:
-        """Drop the channel to a shard whose port has changed."""
+        """Discard the cached client for a shard, because the shard's port has changed."""
         if shard in self._peers:
             self._end(shard)
 
@@ -196,7 +196,7 @@ class PeerStreams:
         self._ending.spawn(peer.close(), f"close the stream to {node_id}")
 
     async def close(self) -> None:
-        """Close all streams; calls in flight on them fail with ConnectionLost."""
+        """Close the clients for all other nodes. Calls in flight on their Orbit-RS streams fail with ConnectionLost."""
         self._is_closed = True
         for node_id in list(self._peers):
             self._end(node_id)

@@ -76,7 +76,10 @@ class ActorsService(lite.ActorsBase):
         return None if result is None else write_result(result)
 
     async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]  # `__mapping__` says that messages stay bytes
-        """Return the InvokeResponse to an InvokeRequest. Raises the call's error, as the caller gets it."""
+        """Serve a call to an actor: take a serialized InvokeRequest, and return the serialized InvokeResponse.
+
+        If the call fails, raise its error, which `for_caller` has prepared for sending.
+        """
         timeout = _time_left()
         is_usual = not self.is_draining and (timeout is None or timeout > 0.0)
         try:
@@ -109,7 +112,10 @@ class ActorsService(lite.ActorsBase):
         return value if type(value) is _Response else write_result(value)
 
     async def serve_stream(self, call: ServerCall[bytes, bytes]) -> None:
-        """Send each value of a streaming method, as fast as the caller reads them. Raises as `invoke`."""
+        """Serve a call to an actor's streaming method: send each value that it yields, as fast as the caller reads.
+
+        Raises the same errors as `invoke`.
+        """
         data = cast(bytes, await call.recv_message())  # it raises if the one request is missing
 
         async def send(value: JsonText) -> None:
@@ -171,9 +177,10 @@ class ActorsService(lite.ActorsBase):
 
 
 def for_caller(error: OrbitError) -> OrbitError:
-    """Prepare an error for sending to the caller, and return it.
+    """Prepare the error of a call to an actor for sending to the caller, and return the error.
 
-    Its metadata then says whether the call has run, even if the error comes from another node.
+    This records in the error's metadata whether the call has run. The caller thus learns that even if the call was
+    forwarded, and failed on another node.
     """
     error.peer = None
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)

@@ -72,7 +72,7 @@ class Attempts(ABC, Generic[C]):
         """Return the channel for the next attempt. Raises OrbitError if there is none."""
 
     def has_other_endpoint(self) -> bool:
-        """Return whether an endpoint that the call has not tried could take it."""
+        """Return whether a retry could go to an endpoint that this call has not tried yet."""
         return False
 
     def has_response_headers(self) -> bool:
@@ -125,7 +125,7 @@ class Attempts(ABC, Generic[C]):
             del after  # breaks the cycle between the error's traceback and this frame
 
     def begin(self, channel: C) -> None:
-        """Count an attempt on this channel, and start its time limit."""
+        """Record that a new attempt begins on `channel`, and set that attempt's deadline if it needs its own."""
         self.channel = channel
         self.count += 1
         if self.is_unary and self.rules.policy.transport.attempt_timeout is not None:
@@ -151,7 +151,7 @@ class Attempts(ABC, Generic[C]):
         return type(metadata)([*others, (ATTEMPTS_METADATA, str(self.count - 1))])
 
     def succeeded(self) -> None:
-        """Credit the retry budget, since the server has answered."""
+        """Record that the server has answered. That refills the retry budget (a token bucket) a little."""
         self.rules.budget.succeeded()
 
     def complete(self, error: OrbitError) -> None:

@@ -170,10 +170,14 @@ class ClientStream(Generic[R]):
                 await self._send_data(b"", end=True)
 
     async def send(self, framed: Framed, *, end: bool) -> bool:
-        """Send a message, however long it has to wait. Return False if the server has ended the call with OK.
+        """Send a request message, and wait as long as flow control requires.
+
+        Return True if the message was sent, and False if the server has already ended the call with OK.
 
         Args:
-            framed: b"" only opens the stream, or only ends the request.
+            framed: the message with its length prefix. Pass b"" to open the stream, or to end the request, without
+                sending a message.
+            end: no further message follows.
         """
         if self.backlog:
             await self.catch_up(end=False)
@@ -328,9 +332,9 @@ class ClientStream(Generic[R]):
             self._fail(undecodable(error))
 
     def read_whole(self) -> R | None:
-        """Return the reply of a unary call in the usual case: everything arrived in one piece, with status OK.
+        """Return the reply of a unary call if the whole response has arrived in one piece, with the status OK.
 
-        Otherwise return None and leave everything in place.
+        Otherwise return None and consume nothing, so that the caller can read the response step by step.
         """
         link = self.link
         if link.head is None or link.tail is None or self.failure is not None:
@@ -386,7 +390,10 @@ class ClientStream(Generic[R]):
         self.raise_if_failed()
 
     def _finish(self) -> None:
-        """Check the end of the response. Raises the call's error, or Internal if OK follows an incomplete message."""
+        """Check that the response has ended successfully, and raise the call's error if it has not.
+
+        Raises Internal if the status is OK, but the response stops in the middle of a message.
+        """
         self._settle()
         self._reader.end()
 
@@ -440,7 +447,7 @@ class ClientStream(Generic[R]):
         self.failure = self.located(Cancelled("the call is over"))
 
     def start_timer(self) -> None:
-        """Set a timer for the call's deadline. A unary call needs this timer only once the call has to wait."""
+        """Set a timer that fails the call at its deadline. A unary call can put this off until it has to wait."""
         if self.deadline is not None and self._timer is None:
             self._timer = self.caller.target.timers().start(self.deadline.at, self._expire)
 
@@ -454,7 +461,7 @@ class ClientStream(Generic[R]):
     # ---------------------------------------------------------------- errors
 
     def located(self, error: OrbitError) -> OrbitError:
-        """Return the error, with the server and the method filled in."""
+        """Return `error` with the server's URL and the gRPC method's path filled in."""
         return error.at(peer=self.caller.target.url, method=self.method.path)
 
     def end_with(self, failure: OrbitError) -> None:

@@ -22,7 +22,11 @@ from orbit_lite.rpc.wire.metadata import Headers, Metadata
 
 
 class _ExtendedStream(ClientStream[Any]):
-    """A client stream that sends and checks a grpclib codec's content type, and decodes status details by a codec."""
+    """A `ClientStream` that supports the custom codecs of grpclib.
+
+    It names the message codec in the request's content-type header, and checks that header in the response. It also
+    decodes the details of an error status with the user's codec for such details.
+    """
 
     def __init__(self, extensions: Extensions, reply_type: type, *arguments: Any) -> None:
         super().__init__(*arguments)

@@ -34,7 +34,7 @@ class Hedges:
         self._is_free = True  # whether the next attempt needs no budget
 
     def begin(self, now: float) -> bool:
-        """Return whether another attempt begins now."""
+        """Return whether the caller should start another attempt now. If so, that attempt counts as started."""
         if now < self.next_at:
             return False
         begins, self._is_free = self._is_free or self._budget.allows, False
@@ -43,11 +43,11 @@ class Hedges:
         return begins
 
     def succeeded(self) -> None:
-        """Note that an attempt has returned the result."""
+        """Record that an attempt has succeeded. That refills the retry budget (a token bucket) a little."""
         self._budget.succeeded()
 
     def survives(self, error: OrbitError, now: float) -> bool:
-        """Note a failed attempt. Return False if its error ends the whole call."""
+        """Record that an attempt has failed with `error`, and return whether the hedged call may continue."""
         pushback = pushback_of(error)
         is_refusal = error.retryable and error.executed is Executed.NO
         if is_refusal and self._refusals < _FREE_REFUSALS:

@@ -95,7 +95,10 @@ class Backend:
     # ------------------------------------------------------------ weight (gRFC A58)
 
     def weight(self, now: float, rules: Weighting) -> float:
-        """Return the calls a second that the endpoint could serve, by its own reports; 0 = unknown."""
+        """Return how many calls per second the endpoint could serve, according to its load reports.
+
+        Return 0 if that is unknown, because the endpoint has not reported for long enough, or not recently.
+        """
         is_valid = self._reporting_since + rules.blackout <= now < self._reported_at + rules.expiration
         return self._weight if is_valid else 0.0
 

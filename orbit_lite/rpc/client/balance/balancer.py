@@ -41,7 +41,7 @@ class Balancer(Generic[B]):
         self._in_use: list[Policy[B]] = []
 
     def update(self, backends: Sequence[B]) -> None:
-        """Replace the endpoints."""
+        """Replace the list of endpoints among which this balancer picks."""
         for backend in backends:
             if backend.locality not in self._policies:
                 self._policies[backend.locality] = make_policy(self._rules, self._draw)
@@ -54,7 +54,8 @@ class Balancer(Generic[B]):
     def pick(self, now: float, tried: Container[B] = ()) -> B | None:
         """Return the endpoint for a call, or None if no endpoint is usable.
 
-        The endpoint may not be ready yet. The caller then waits for it, at most until its `awaited_until`.
+        The endpoint may not be ready yet. The caller should then wait for it, but no longer than until the time in
+        the endpoint's attribute `awaited_until`.
 
         Args:
             tried: the endpoints that the call has tried. They are picked only if no other is usable.
@@ -101,7 +102,7 @@ class Policy(Generic[B]):
         self._turn = 0
 
     def update(self, backends: Sequence[B]) -> None:
-        """Replace the endpoints."""
+        """Replace the list of endpoints among which this policy picks."""
         self.backends = backends
 
     def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:
@@ -116,7 +117,10 @@ class Policy(Generic[B]):
 
 
 class PickFirst(Policy[B]):
-    """All calls go to one endpoint until it fails, then to the first usable one of the list."""
+    """The policy pick_first, which sends all calls to one endpoint.
+
+    When that endpoint fails, the policy switches to the first usable endpoint in its list.
+    """
 
     _current: B | None = None
 
@@ -200,7 +204,7 @@ class Weighted(Policy[B]):
 
 
 def make_policy(rules: Balancing, draw: Callable[[], float]) -> Policy[B]:
-    """Return the policy that the rules name. Give it endpoints by `update`."""
+    """Create the load-balancing policy that `rules` names. It has no endpoints until you call its `update`."""
     kinds: dict[str, type[Policy[B]]] = {
         "pick_first": PickFirst,
         "round_robin": Policy,

@@ -44,7 +44,7 @@ class NoEndpoint:
     def call_ended(
         self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
     ) -> None:
-        """Do nothing: no endpoint has seen the call."""
+        """Do nothing. The call has ended before an endpoint was picked, so there are no statistics to update."""
 
 
 class BalancedCall(ClientCall[Q, R]):

@@ -106,7 +106,7 @@ class BalancedChannel:
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> Coroutine[Any, Any, R]:
-        """Return the reply of a unary call, see `Channel.unary_unary`."""
+        """Make a unary call to one of the endpoints, and return its reply. Arguments as for `Channel.unary_unary`."""
         timeout = limit_of(timeout)
         course = self._course(name, timeout, deadline, is_unary=True)
         sent = as_metadata(metadata)

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Plan(NamedTuple):
-    """The endpoints and rules that all calls of one method on one balanced channel share."""
+    """What all calls of one gRPC method on a balanced channel share: the endpoints, and rules such as for retries."""
 
     group: EndpointGroup
     rules: MethodRules
@@ -39,7 +39,10 @@ class Course(Attempts[PooledChannel]):
         self.tried: list[Member] = []
 
     async def pick(self) -> PooledChannel:
-        """Return the channel for the next attempt. Raises ConnectError and DeadlineExceeded."""
+        """Pick an endpoint for the call's next attempt, wait until it is ready, and return the channel to it.
+
+        Raises ConnectError or DeadlineExceeded if no endpoint gets ready.
+        """
         group = self.plan.group
         member = group.pick_now(monotonic(), self.tried)
         if member is None or not member.is_ready:
@@ -73,7 +76,13 @@ class Course(Attempts[PooledChannel]):
         return await self.run(_itself, is_whole=False)
 
     def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
-        """Return the result of a unary call: hedged if its rules say so, else retried."""
+        """Run the attempts of a unary call, and return the result of the attempt that succeeds.
+
+        If the method has a hedging policy, the attempts may overlap. Otherwise a retry begins only after a failure.
+
+        Args:
+            attempt: makes one attempt on the given channel.
+        """
         hedging = self.plan.rules.hedging
         work = self.run(attempt) if hedging is None else self._hedge(hedging, attempt)
         return self._in_span(work) if self.plan.is_traced and moment() is not None else work

@@ -152,7 +152,7 @@ class EndpointGroup:
         return any(member.is_pending(since) for member in self.members.values())
 
     def problems(self) -> str:
-        """Return the text of the error "no endpoint is ready", with the problems of the resolvers and endpoints."""
+        """Return the message for the error "no endpoint is ready". It lists why resolvers and endpoints have failed."""
         problems = [source.problem for source in self._sources if source.problem]
         for endpoint, one in self.members.items():
             problems.append(
@@ -162,7 +162,7 @@ class EndpointGroup:
         return f"no endpoint is ready: {'; '.join(problems[:_SHOWN]) or 'the resolver has given no address'}{more}"
 
     def eject(self, endpoint: Endpoint, at_least: float = 0.0) -> None:
-        """Prefer the other endpoints for a while. The time grows if the endpoint is ejected again.
+        """Eject an endpoint: for a while, calls prefer the other endpoints. Repeated ejections last longer.
 
         Args:
             at_least: the shortest time of the ejection, in seconds.
@@ -177,7 +177,11 @@ class EndpointGroup:
         task.add_done_callback(partial(self._followed, source))
 
     def _followed(self, source: Source, task: asyncio.Task[None]) -> None:
-        """Handle the end of a resolver's task. If the task ended with its event loop, the next pick restarts it."""
+        """Handle the end of the background task that polls a resolver for endpoints.
+
+        The task may have been cancelled because its event loop has ended. It is then restarted when the next call
+        picks an endpoint.
+        """
         if task.cancelled() and not self._is_closed:
             source.problem = ""  # so that calls wait for the resolver's next answer
             self._unstarted.append(source)
@@ -192,7 +196,10 @@ class EndpointGroup:
     # ------------------------------------------------------------ members
 
     def _update(self) -> None:
-        """Replace the members by the endpoints that the resolvers have found. Calls to removed members continue."""
+        """Replace the group's endpoints with the latest results of the resolvers.
+
+        Running calls to an endpoint that is removed continue.
+        """
         sources = () if self._is_closed else self._sources
         zones = {endpoint: zone for source in sources for endpoint, zone in (source.found or {}).items()}
         old, self.members = self.members, {}
@@ -215,7 +222,7 @@ class EndpointGroup:
         self._news.wake()
 
     def refresh(self) -> None:
-        """Poll the resolvers soon."""
+        """Have the resolvers look up the service's endpoints again soon, before their regular interval has passed."""
         for source in self._sources:
             source.refresh()
 

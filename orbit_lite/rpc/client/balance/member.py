@@ -76,7 +76,10 @@ class Member(Backend):
         return bool(self._watches) and not self.is_ready and not self.problem
 
     def connect(self, now: float) -> None:
-        """Start to dial the endpoint in the background, unless a dial or a health or load watch is running."""
+        """Start to dial the endpoint in the background.
+
+        This does nothing while a dial is running, or while tasks are watching the endpoint's health or load.
+        """
         if self._dialling is None and not self._watches:
             self.awaited_until = min(self.awaited_until, now + ATTEMPT_DELAY)
             self._dialling = self._group.spawn(self._dial(), f"connect {self.pooled.endpoint}")
@@ -132,7 +135,7 @@ class Member(Backend):
         self._group.wake()
 
     def stop(self) -> None:
-        """Stop dialling and watching, for good."""
+        """Cancel any running dial, and permanently stop watching the endpoint's health and load."""
         self.is_ready, self.awaited_until = False, -inf
         for task in filter(None, (self._dialling, *self._watches)):
             task.cancel()
@@ -142,10 +145,10 @@ class Member(Backend):
     def call_ended(
         self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
     ) -> None:
-        """Update the endpoint's latency, load and failure counts from a call that was sent.
+        """Update the endpoint's latency, load and failure counts after a call to it has ended.
 
         Args:
-            status: None if the caller left before the call's end.
+            status: the call's gRPC status, or None if the caller abandoned the call before it had a status.
             started: when the call began, in monotonic seconds.
         """
         now = monotonic()
@@ -225,10 +228,12 @@ async def watch_load(channel: PooledChannel, period: float, tell: Callable[[Load
 async def _watch(
     channel: PooledChannel, path: str, request: object, reply_type: type[R], take: Callable[[R | str], None]
 ) -> None:
-    """Keep a stream of replies open, and reopen it after each end. Return if the server lacks the method.
+    """Call the server-streaming method at `path`, and call it again after a backoff whenever the stream ends.
+
+    This runs until it is cancelled. It returns only if the server does not implement the method.
 
     Args:
-        take: called with each reply, and with the reason whenever the stream ends.
+        take: called with each reply. Whenever the stream ends, it is called with a text that says why.
     """
     failures = 0
     while True:

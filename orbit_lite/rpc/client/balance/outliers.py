@@ -54,7 +54,10 @@ def _outliers(backends: Sequence[B], rules: Outliers) -> Iterator[tuple[B, Crite
 
 
 def _failure_rates(backends: Sequence[B], criterion: Criterion) -> dict[B, float]:
-    """Return the failure rate of each endpoint that had enough calls. Return {} if too few endpoints had enough."""
+    """Return the failure rate of each endpoint that had at least `criterion.request_volume` calls.
+
+    Return {} if there are fewer than `criterion.minimum_hosts` such endpoints.
+    """
     rates = {
         backend: backend.failures / calls
         for backend in backends

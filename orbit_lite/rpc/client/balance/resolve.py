@@ -157,7 +157,7 @@ class Source:
 
 
 def _dns_name(text: str) -> str:
-    """Return `HOST:PORT` of `dns:///HOST[:PORT]` or `dns:HOST[:PORT]`. The default port is gRPC's."""
+    """Extract `HOST:PORT` from the target `dns:///HOST[:PORT]` or `dns:HOST[:PORT]`. The default port is 443."""
     name = text.removeprefix("dns:").removeprefix("///")
     if name.startswith("/"):
         raise ParseError(f"{quote(text)!r}: write dns:///HOST:PORT, with three slashes; the system's resolver is used")
@@ -165,7 +165,7 @@ def _dns_name(text: str) -> str:
 
 
 async def look_up(named: Endpoint, zone: str | None = None) -> list[Address]:
-    """Return an endpoint for each address of a name. Raises OSError."""
+    """Resolve the host name of `named`, and return an `Address` for each of its IP addresses. Raises OSError."""
     hosts = [str(address.target[0]) for address in await addresses_of(named.host, named.port)]
     return [
         Address(named if host == named.host else replace(named, host=host, name=named.host), zone) for host in hosts
@@ -173,7 +173,10 @@ async def look_up(named: Endpoint, zone: str | None = None) -> list[Address]:
 
 
 def locality_of(endpoint: Endpoint, zone: str | None, own_zone: str | None) -> Locality:
-    """Return how near an endpoint is to the caller. If the caller has no zone, all endpoints are equally far."""
+    """Return whether an endpoint is on the caller's host, in the caller's availability zone, or elsewhere.
+
+    If the caller's zone (`own_zone`) is None, all endpoints count as elsewhere.
+    """
     if own_zone is None or zone not in (None, own_zone):
         return Locality.OTHER
     if endpoint.host is None or _is_this_host(endpoint.host):

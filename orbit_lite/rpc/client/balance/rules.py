@@ -55,10 +55,11 @@ FAILURE_PERCENTAGE = Criterion(85, 50)
 
 
 class Outliers(NamedTuple):
-    """The settings of outlier detection (gRFC A50).
+    """The settings of outlier detection (gRFC A50), which temporarily avoids endpoints that fail too often.
 
     Attributes:
-        counts_all_errors: True counts every error, as gRPC does. False counts only the errors that a breaker counts.
+        counts_all_errors: if True, every error counts as a failure of the endpoint, as gRPC specifies. If False, an
+            error counts only if it also counts against the endpoint's circuit breaker.
     """
 
     interval: float = 10.0
