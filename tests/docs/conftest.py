@@ -277,7 +277,12 @@ class Reader:
         del self._running[place]
 
     def leave(self) -> None:
-        """Stop what still runs."""
+        """Stop what still runs, and leave neither the page's modules nor Django's settings to the next page."""
+        for name in {file.stem for file in self._folder.glob("*.py")} & sys.modules.keys():
+            if getattr(sys.modules[name], "__file__", None) == str(self._folder / f"{name}.py"):
+                del sys.modules[name]
+        if (conf := sys.modules.get("django.conf")) is not None:
+            conf.settings._wrapped = conf.empty
         if self._runner is not None:
             self._runner.close()
         if self._etcd is not None:
