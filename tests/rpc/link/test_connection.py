@@ -376,7 +376,7 @@ class Nowhere(asyncio.Transport):
 @pytest.mark.no_uvloop
 @pytest.mark.fast_path
 async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) -> None:
-    """Besides its transport it took 2.8 KB when this was written, since it shares tables and timers with others."""
+    """It shares tables and timers with others. Among many connections, what other threads allocate weighs little."""
     tracemalloc = pytest.importorskip("tracemalloc", reason="PyPy does not trace its memory")
     loop = asyncio.get_running_loop()
     settings = ConnectionSettings(client=False)
@@ -395,7 +395,7 @@ async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) ->
         give(made, bytes.fromhex("000000040100000000"))  # our SETTINGS acknowledged
         return made
 
-    transports = [Nowhere() for _ in range(100)]
+    transports = [Nowhere() for _ in range(500)]
     first = connected(Nowhere())
     gc.collect()
     tracemalloc.start()
