@@ -350,8 +350,9 @@ _AMOUNT = r"[0-9]{1,15}(?:\.[0-9]{1,9})?|\.[0-9]{1,9}"
 _SECONDS = {"d": 86_400.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
 #: The spellings of each unit, in any case. A lone M might be months.
 _TIME_UNITS = ("d|days?", "h|hrs?|hours?", "(?-i:m)|mins?|minutes?", "s|secs?|seconds?", "ms|msecs?|milliseconds?")
-_DURATION = re.compile("".join(rf"(?:({_AMOUNT})\s?(?ai:{unit})\s?)?" for unit in _TIME_UNITS))
-_SIZE = re.compile(rf"({_AMOUNT})\s?(?ai:b|bytes?|([kmgt])(ib?|b)?)?")
+# `re` compiles these two patterns at their first use, which most programs never reach.
+_DURATION = "".join(rf"(?:({_AMOUNT})\s?(?ai:{unit})\s?)?" for unit in _TIME_UNITS)
+_SIZE = rf"({_AMOUNT})\s?(?ai:b|bytes?|([kmgt])(ib?|b)?)?"
 _BYTES = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
 
 
@@ -386,7 +387,7 @@ def _read_duration(value: object) -> float:
     if isinstance(value, str) and (text := trim(value)):
         if re.fullmatch(_AMOUNT, text):
             return float(text)
-        if match := _DURATION.fullmatch(text):
+        if match := re.fullmatch(_DURATION, text):
             *amounts, milliseconds = map(float, match.groups("0"))
             return sum(map(operator.mul, amounts, _SECONDS.values()), milliseconds / 1000)
     raise ValueError('seconds, or a duration such as "250ms", "30s", "1m30s"')
@@ -403,7 +404,7 @@ def _show_duration(value: float) -> str:
 def _read_size(value: object) -> int:
     if isinstance(value, int) and not isinstance(value, bool):
         return value
-    if isinstance(value, str) and (match := _SIZE.fullmatch(value)):
+    if isinstance(value, str) and (match := re.fullmatch(_SIZE, value)):
         amount, prefix, ending = match.groups("")
         if prefix and not ending:
             unit = prefix.upper()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import secrets
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -84,8 +83,8 @@ def _load_from_files(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
 
     from orbit_lite._system.pem import encrypt_key  # noqa: PLC0415
 
-    password = secrets.token_hex(32).encode()
-    encrypted = encrypt_key(key, password, secrets.token_bytes(16))
+    password = os.urandom(32).hex().encode()  # the module `secrets` would load hashlib into every client
+    encrypted = encrypt_key(key, password, os.urandom(16))
     certificates = [block[0] for block in _CERTIFICATE.finditer(chain)]  # the chain's file may have the key, too
     with tempfile.TemporaryDirectory(prefix="orbit-", ignore_cleanup_errors=True) as folder:
         chain_path = Path(folder, "chain")

@@ -26,7 +26,7 @@ _BUDGET_SHARE = 1 / 2
 _RESERVE_SHARE = 1 / 8
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Reserve:
     """A budget that all connections of one server, pool or channel share for enlarging their streams' windows.
 

@@ -157,7 +157,7 @@ class Scope(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Limited:
     """The scope that `deadline_scope` creates: a new deadline, with the enclosing scope's call, caller and metadata."""
 

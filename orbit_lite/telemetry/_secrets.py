@@ -10,23 +10,29 @@ from typing import Final
 
 REDACTED: Final = "[redacted]"
 
+# ruff: noqa: S105  # these are patterns, and no passwords
+# `re` compiles these patterns at their first use, which a program without errors never reaches.
+
 #: A password ends at the last @. It may have a raw /, unless it looks like a port.
-_PASSWORD: Final = re.compile(r"(://[^\s:/\[]{0,256}:)(?!\d{1,5}[/?,\"'…])(?:(?!://)\S)+(?=@)")
+_PASSWORD: Final = r"(://[^\s:/\[]{0,256}:)(?!\d{1,5}[/?,\"'…])(?:(?!://)\S)+(?=@)"
 #: The same in a text that was cut before the @.
-_CUT_PASSWORD: Final = re.compile(r"(://[^\s:/\[]{0,256}:)(?!\d{1,5}[/?,\"'…])(?:(?!://)[^\s@])+(?=…)")
+_CUT_PASSWORD: Final = r"(://[^\s:/\[]{0,256}:)(?!\d{1,5}[/?,\"'…])(?:(?!://)[^\s@])+(?=…)"
 #: With HTTP, a user without a password is a token.
-_TOKEN: Final = re.compile(r"(https?://)[^\s:/?@]+(?=@)")
-_PARAMETER: Final = re.compile(r"(?<=[?&;])([\w.%\[\]-]{1,64})=[^\s&?#\"'<>]+")
-_SECRET_NAME: Final = re.compile(
-    r"key|token|secret|pass|pwd|auth|credential|signature|^(sig|jwt|code|appid)$", re.IGNORECASE
-)
+_TOKEN: Final = r"(https?://)[^\s:/?@]+(?=@)"
+_PARAMETER: Final = r"(?<=[?&;])([\w.%\[\]-]{1,64})=[^\s&?#\"'<>]+"
+_SECRET_NAME: Final = r"(?i)key|token|secret|pass|pwd|auth|credential|signature|^(sig|jwt|code|appid)$"
 
 
 def redact_urls(text: str) -> str:
     """Return the text with the secrets in its URLs redacted: passwords, tokens, and secret query parameters."""
     for pattern in (_PASSWORD, _CUT_PASSWORD, _TOKEN):
-        text = pattern.sub(rf"\1{REDACTED}", text)
-    return _PARAMETER.sub(lambda found: f"{found[1]}={REDACTED}" if _SECRET_NAME.search(found[1]) else found[0], text)
+        text = re.sub(pattern, rf"\1{REDACTED}", text)
+    return re.sub(_PARAMETER, _redact_parameter, text)
+
+
+def _redact_parameter(parameter: re.Match[str]) -> str:
+    name = parameter[1]
+    return f"{name}={REDACTED}" if re.search(_SECRET_NAME, name) else parameter[0]
 
 
 def redact_record(record: logging.LogRecord) -> bool:

@@ -94,14 +94,13 @@ def _is_applications(record: logging.LogRecord) -> bool:
 
 # ---------------------------------------------------------------- secrets
 
+# `re` compiles these patterns at their first use, which a program that logs nothing never reaches.
 _NAME = r"(?:proxy-)?authorization|(?:set-)?cookie|[\w.-]{0,60}?(?:-bin|[-_]key|token|password|passwd|secret)"
-_SECRET_NAME = re.compile(_NAME, re.IGNORECASE)
-_SECRET = re.compile(
-    rf"(?<![\w.-])(?P<name>{_NAME})(?P<between>[\"']?\s*[:=]\s*|[\"']\s*,\s*)"
-    r"(?:\[redacted\]|b?\"[^\"]*\"|b?'[^']*'|(?:bearer|basic|digest)\s+[^\s,;)}\]]+|[^\s,;)}\]]+)",
-    re.IGNORECASE,
+_SECRET = (
+    rf"(?i)(?<![\w.-])(?P<name>{_NAME})(?P<between>[\"']?\s*[:=]\s*|[\"']\s*,\s*)"
+    r"(?:\[redacted\]|b?\"[^\"]*\"|b?'[^']*'|(?:bearer|basic|digest)\s+[^\s,;)}\]]+|[^\s,;)}\]]+)"
 )
-_PEM = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL)
+_PEM = r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)"
 
 
 def redact(text: str) -> str:
@@ -112,7 +111,8 @@ def redact(text: str) -> str:
 
     This is the last line of defence: messages should contain no secrets at all.
     """
-    return _SECRET.sub(rf"\g<name>\g<between>{REDACTED}", _PEM.sub(REDACTED, redact_urls(text)))
+    text = re.sub(_PEM, REDACTED, redact_urls(text))
+    return re.sub(_SECRET, rf"\g<name>\g<between>{REDACTED}", text)
 
 
 # ---------------------------------------------------------------- parts of a line
@@ -148,7 +148,7 @@ def _fields(record: logging.LogRecord) -> Iterator[tuple[str, str | int | float 
         value = values.get(name)
         if value is None:
             continue
-        if not _is_applications(record) and _SECRET_NAME.fullmatch(name):
+        if not _is_applications(record) and re.fullmatch(_NAME, name, re.IGNORECASE):
             yield quote(name), REDACTED
         elif isinstance(value, bool | int | float):
             yield quote(name), value
@@ -260,7 +260,7 @@ def _traceback(record: logging.LogRecord, error: BaseException) -> str:
 # ---------------------------------------------------------------- repeats
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Run:
     """Counts the repeats of one kind of log record within one window of time.
 
