@@ -14,6 +14,7 @@ import os
 import sys
 import tempfile
 import threading
+import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from functools import cache
@@ -64,13 +65,13 @@ def _stage_of(frame: FrameType | None, *, skip: int = 0) -> str:
     return skipped[0] if skipped else list(STAGES)[-1]
 
 
-class StoppingLoop(asyncio.SelectorEventLoop):
-    """A loop whose clock can be stopped for good."""
+class Clock:
+    """A clock for an event loop, which can be stopped for good."""
 
     stopped_at: float | None = None
 
     def time(self) -> float:
-        return self.stopped_at or super().time()
+        return self.stopped_at or time.monotonic()
 
 
 class Tally:
@@ -85,7 +86,7 @@ class Tally:
             sys.setprofile(None)
         if not self.is_on:
             return
-        if event == "call" and frame.f_code is not StoppingLoop.time.__code__:
+        if event == "call" and frame.f_code is not Clock.time.__code__:
             self.counts[_stage_of(frame)]["python_calls"] += 1
             if (what := _OF_FUNCTIONS.get(frame.f_code.co_qualname)) is not None:
                 self.counts[_stage_of(frame, skip=1)][what] += 1
@@ -136,14 +137,14 @@ async def count(nodes: list[OrbitNode], call: Callable[[], Awaitable[object]], t
     return {stage: {name: counts[name] / CALLS for name in names} for stage, counts in found.items()}
 
 
-async def main(folder: str, loop: StoppingLoop) -> None:
+async def main(folder: str, clock: Clock) -> None:
     store_thread._PATIENCE = PATIENCE  # count as on a fast disk, for which the loop waits
     tally = Tally()
     threading.setprofile(tally)
     nodes = await start(folder)
     client = commit_side.Client()
     await client.connect([f"http://{HOST}:{node.port}" for node in nodes], CALLS)
-    loop.stopped_at = loop.time()
+    clock.stopped_at = clock.time()
     found = await count(nodes, client.call, tally)
     for name, work in {TRANSFER: client.transfer, FIRST: client.first}.items():
         tally.counts.clear()
@@ -153,6 +154,7 @@ async def main(folder: str, loop: StoppingLoop) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory(prefix="bench-stages-") as temporary:
-        stopping = StoppingLoop()
-        stopping.run_until_complete(main(temporary, stopping))
+        loop, stoppable = asyncio.SelectorEventLoop(), Clock()
+        loop.time = stoppable.time  # type: ignore[method-assign]  # on a subclass, calls would take the plain path
+        loop.run_until_complete(main(temporary, stoppable))
     os._exit(0)  # without a clock the nodes could not stop
