@@ -10,6 +10,7 @@ import ssl
 import time
 from contextlib import AsyncExitStack, aclosing, closing
 from datetime import UTC, datetime
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -153,7 +154,7 @@ def end_by_runner(work):
 
 
 def end_by_uvloop(work):
-    with asyncio.Runner(loop_factory=pytest.importorskip("uvloop").new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=import_module("uvloop").new_event_loop) as runner:
         return runner.run(work)
 
 
@@ -213,6 +214,9 @@ async def servers():
 
 @pytest.fixture(params=[end_by_runner, end_by_close, pytest.param(end_by_uvloop, marks=pytest.mark.slow)])
 def survives(request, caplog):
+    if request.param is end_by_uvloop:
+        pytest.importorskip("uvloop")
+
     async def check(make_client, at):
         turns = await asyncio.to_thread(end_loops_at_each_step, lambda: make_client(at), request.param)
         assert turns > 5
