@@ -95,7 +95,8 @@ def _cooperative_loop() -> asyncio.AbstractEventLoop:
         def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
             ready = list(super().select(timeout))
             if os.getpid() != pid:  # unlike a thread, a greenlet survives a fork, and would repeat the parent's calls
-                self.close()
+                for descriptor in list(self.get_map()):  # the finalizers of transports fail on a closed selector
+                    self.unregister(descriptor)
                 threading.Event().wait()
             return ready
 

@@ -1,6 +1,7 @@
 """A web application for gevent. Each path is a check. Its clients are made at import, perhaps before patching."""
 
 import asyncio
+import gc
 import os
 import signal
 import time
@@ -76,7 +77,9 @@ def fork():
     while not ticks:
         time.sleep(0.001)
     if not (child := os.fork()):
-        os._exit(add("fork") + 10 * len(ticks))
+        count = add("fork")
+        gc.collect()  # the finalizers of the parent's transports must print nothing
+        os._exit(count + 10 * len(ticks))
     ticking.kill()
     return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), add("fork")
 
