@@ -17,6 +17,7 @@ from django.apps import apps
 from django.core.checks import run_checks
 from django.core.management import call_command
 from django.db import connections, transaction
+from django.db.backends.signals import connection_created
 from django.utils import timezone
 
 from orbit_lite import AddressableNotFound, OrbitNode, OverloadedError, SerializationError
@@ -287,11 +288,17 @@ def test_an_idle_feeder_rests_longer_after_a_slow_look(monkeypatch, seconds, lea
 
 @pytest.mark.skipif(connection.vendor != "sqlite" or sys.platform == "win32", reason="it deletes an open file")
 @pytest.mark.parametrize("journal", ["WAL", "DELETE"])
-def test_a_node_follows_a_file_that_is_deleted_or_replaced(journal, monkeypatch, caplog):
+def test_a_node_follows_a_file_that_is_deleted_or_replaced(journal, monkeypatch, caplog, request):
+    def set_journal(connection, **_):  # Django leaves the cursor of an `init_command` open, which blocks PyPy's commits
+        if connection.alias == "outbox":
+            with connection.cursor() as cursor:
+                cursor.execute(f"PRAGMA journal_mode={journal}")
+
+    connection_created.connect(set_journal)
+    request.addfinalizer(lambda: connection_created.disconnect(set_journal))
     file = Path(f"{journal}.sqlite3")
     connection.close()
     monkeypatch.setitem(connection.settings_dict, "NAME", f"file:{file}?cache=private" if journal == "WAL" else file)
-    monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"init_command": f"PRAGMA journal_mode={journal}"})
     call_command("migrate", database="outbox", verbosity=0)
     connection.close()
     shutil.copy(file, "backup")
