@@ -110,7 +110,7 @@ def test_every_class_of_the_library_keeps_its_path_in_a_generated_package(instal
     made = install(files_of(decode(FileSet, library.descriptor_set()).file))
     for name in ("shared", "consensus", "transactions", "lite"):
         ours, theirs = importlib.import_module(f"orbit_proto.orbit.{name}"), made.module("orbit", name)
-        classes = {key: value for key, value in vars(ours).items() if not key.startswith("_")}
+        classes = {key: value for key, value in vars(ours).items() if key[0].isalpha()}  # pytest adds names with "@"
         assert {key: getattr(theirs, key) for key in classes} == classes
 
 
