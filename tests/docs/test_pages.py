@@ -225,7 +225,7 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
         if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
             blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
         for number, (language, name, code) in enumerate(blocks):
-            if language == "python" and "shop_proto" not in code:  # which is generated
+            if language == "python" and not re.search("(shop|feed|users|visits)_proto", code):  # these are generated
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
