@@ -1,7 +1,7 @@
 """Measure orbit-lite beside grpclib, grpc.aio, synchronous grpcio and a raw asyncio echo, in one run, interleaved.
 
 Every side of every contender is a process of its own. docs/contributing/performance.md explains the figures, and
-`--markdown` renews its tables. Use a quiet machine with at least two cores; load and spread are printed.
+`--markdown` renews its tables. Use a quiet machine with at least two cores; other work and the spread are printed.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from benchmarks import report, summary
 from benchmarks.actors.actors import actors
 from benchmarks.actors.burst import burst
-from benchmarks.actors.commit import commit, cost, release, stages
+from benchmarks.actors.commit import commit, cost, release
 from benchmarks.actors.durable import durable, many, records, state_in_database, transactions
 from benchmarks.actors.live import live
 from benchmarks.actors.outbox import outbox
-from benchmarks.actors.queued_jobs import queued_jobs
 from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
@@ -38,6 +37,7 @@ from benchmarks.cluster.etcd import etcd
 from benchmarks.cluster.failover import CASES, failover
 from benchmarks.cluster.join import join
 from benchmarks.cluster.raft import raft
+from benchmarks.expectations import expectations
 from benchmarks.headline import headline
 from benchmarks.network import cost_chart
 from benchmarks.network.balancing import balancing
@@ -45,9 +45,9 @@ from benchmarks.network.codec import codec
 from benchmarks.network.drop_in import drop_in
 from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
-from benchmarks.network.layers import layers
 from benchmarks.network.links import links
 from benchmarks.network.memory import memory
+from benchmarks.network.pythons import pythons
 from benchmarks.network.scaling import scaling
 from benchmarks.network.slow_streams import slow_streams, transport
 from benchmarks.network.startup import startup
@@ -55,20 +55,20 @@ from benchmarks.network.stream import stream
 from benchmarks.network.table import table
 from benchmarks.network.telemetry import telemetry
 from benchmarks.network.tls import tls
-from benchmarks.network.unary import payload, pool, unary
+from benchmarks.network.unary import payload, unary
 from benchmarks.operations.data import data
 from benchmarks.operations.following import follow
 from benchmarks.operations.listing import listing
 from benchmarks.operations.operating import commands, page
-from benchmarks.operations.steady import STEADY, steady
 from benchmarks.plot import svg
-from benchmarks.processes import Contender, SideFailed
+from benchmarks.processes import Contender, SideFailed, busy_cores
 from benchmarks.run import FLOOR, OURS, Run, interpreter
 
 SCENARIOS = {
+    "expectations": expectations,
     "headline": headline,
+    "pythons": pythons,
     "unary": unary,
-    "pool": pool,
     "payload": payload,
     "table": table,
     "drop-in": drop_in,
@@ -81,7 +81,6 @@ SCENARIOS = {
     "codec": codec,
     "startup": startup,
     "first-reply": first_reply,
-    "layers": layers,
     "raft": raft,
     "distance": distance,
     "etcd": etcd,
@@ -93,12 +92,10 @@ SCENARIOS = {
     "commit": commit,
     "release": release,
     "cost": cost,
-    "stages": stages,
     "follow": follow,
     "transactions": transactions,
     "records": records,
     "data": data,
-    STEADY: steady,
     "rows": rows,
     "live": live,
     "workflows": workflows,
@@ -108,7 +105,6 @@ SCENARIOS = {
     "listing": listing,
     "queues": queues,
     "steps": steps,
-    "jobs": queued_jobs,
     "tasks": tasks,
     "django": outbox,
     "state": state_in_database,
@@ -133,7 +129,7 @@ def arguments() -> argparse.Namespace:
     add("scenarios", nargs="*", metavar="SCENARIO", help="only these; the same as --scenario")
     add("--contender", action="append", choices=(OURS, *PEERS), metavar="NAME", help="only this, may be repeated")
     add("--python", action="append", default=[], metavar="PATH", help="orbit-lite on this interpreter too")
-    add("--against", metavar="PYTHON", help="compare `release`, `jobs` and the idle cluster with its orbit-lite")
+    add("--against", metavar="PYTHON", help="compare `release`, `cost`, `transport` and `failover` with its orbit-lite")
     add("--etcd", type=Path, metavar="PATH", help="the program for the scenarios that use etcd (default: from PATH)")
     add("--repeats", type=int, default=5, metavar="N", help="interleaved repeats of everything (default: %(default)s)")
     add("--seconds", type=float, default=1.0, metavar="S", help="of each measurement (default: %(default)s)")
@@ -211,16 +207,16 @@ def main() -> int:
     run.against = options.against and os.path.abspath(shutil.which(options.against) or "")
     if options.quick:
         run.repeats, run.seconds, run.quick = QUICK_REPEATS, QUICK_SECONDS, True
-    everything = summary.SCENARIOS if options.markdown else [name for name in SCENARIOS if name != STEADY]
+    everything = summary.SCENARIOS if options.markdown else list(SCENARIOS)
     if options.markdown and not options.case:
         run.cases = summary.FAULTS
-    before, status = os.getloadavg(), 0  # type: ignore[attr-defined, unused-ignore]
+    busy_before, status = busy_cores(), 0
     try:
         measure(run, options.scenario or everything, console)
     except SideFailed as error:
         console.print(f"scripts/bench: {error}", markup=False)
         status, options.markdown = 1, None  # what was measured before is still shown
-    facts = report.Facts.gather(run, sys.argv[1:], before, os.getloadavg())  # type: ignore[attr-defined, unused-ignore]
+    facts = report.Facts.gather(run, sys.argv[1:], busy_before)
     report.show(Console(), run, facts)
     write(options, run, facts)
     return status

@@ -13,18 +13,18 @@ from benchmarks.processes import Contender
 from benchmarks.run import OURS, REFERENCE, Run, Step
 
 SCENARIO = "headline"
-#: Cases of unary calls: the work, and how many are in flight.
-_CALLS = {"tiny gRPC calls/s, 1 in flight": ("tiny", 1), "typical gRPC calls/s, 16 in flight": ("typical", 16)}
+_TINY = "tiny gRPC calls/s, 1 in flight"
+_TYPICAL = "typical gRPC calls/s, 16 in flight"
 _STREAM = "messages/s on a two-way stream"
 _DURABLE = "durable calls/s on one node, 64 in flight"
-#: The peer of each case.
-PEERS = {**dict.fromkeys([*_CALLS, _STREAM], REFERENCE), _DURABLE: POSTGRES}
+#: Each ratio's case and peer.
+RATIOS = ((_TINY, REFERENCE), (_TYPICAL, REFERENCE), (_TYPICAL, "grpclib"), (_STREAM, REFERENCE), (_DURABLE, POSTGRES))
 
 
 def headline(run: Run) -> Iterator[Step]:
     contenders = run.of_kind(OURS, REFERENCE)
-    for case, (work, in_flight) in _CALLS.items():
-        yield from unary.measured(run, SCENARIO, case, work, in_flight, contenders=contenders)
+    yield from unary.measured(run, SCENARIO, _TINY, "tiny", 1, contenders=contenders)
+    yield from unary.measured(run, SCENARIO, _TYPICAL, "typical", 16, contenders=[*run.of_kind("grpclib"), *contenders])
     for repeat, contender in run.interleaved(contenders):
         yield f"{SCENARIO}: {_STREAM}", partial(stream.measure, run, contender, repeat, SCENARIO, _STREAM)
     if not missing():

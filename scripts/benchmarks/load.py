@@ -1,9 +1,10 @@
-"""Closed-loop load: a fixed number of calls in flight; each worker waits for its reply before the next call."""
+"""Load for a client: a fixed number of calls in flight (a closed loop), a steady rate (an open loop), or a stream."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -14,7 +15,7 @@ from benchmarks.results import percentile
 
 Call = Callable[[], Awaitable[object]]
 
-#: Messages of a stream without a reply before its sender waits.
+#: Messages of a stream, or calls of an open loop, without a reply before their sender waits.
 WINDOW = 64
 
 
@@ -55,6 +56,34 @@ async def closed_loop(callers: Sequence[Call], in_flight: int, seconds: float) -
     async with asyncio.TaskGroup() as group:
         for worker in range(in_flight):
             group.create_task(work(worker))
+    return figures(latencies, now() - started, time.process_time() - cpu)
+
+
+async def open_loop(call: Call, rate: float, seconds: float) -> dict[str, float]:
+    """Make `rate` calls a second on a fixed schedule, with at most WINDOW calls in flight.
+
+    A latency counts from the time at which its call was due, so a wait or a pause in the client counts, too.
+    """
+    latencies: list[float] = []
+    due_times: asyncio.Queue[float | None] = asyncio.Queue()
+    now = time.perf_counter
+    cpu, started = time.process_time(), now()
+
+    async def work() -> None:
+        while (due := await due_times.get()) is not None:
+            await call()
+            latencies.append(now() - due)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(WINDOW):
+            group.create_task(work())
+        for number in range(math.ceil(rate * seconds)):
+            due = started + number / rate
+            while now() < due:  # noqa: ASYNC110  # asyncio's timers are late by up to a millisecond
+                await asyncio.sleep(0)
+            due_times.put_nowait(due)
+        for _ in range(WINDOW):
+            due_times.put_nowait(None)
     return figures(latencies, now() - started, time.process_time() - cpu)
 
 

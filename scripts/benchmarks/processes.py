@@ -62,14 +62,36 @@ def available() -> list[int]:
 
 
 def busy() -> float | None:
-    """Return the seconds of CPU that the whole machine has used so far; None if there is no /proc."""
+    """Return the seconds of CPU that all programs of the machine have used so far; None if there is no /proc.
+
+    This leaves out the kernel's threads and a virtual machine's host, because they do the contenders' own writes.
+    """
     try:
         with open("/proc/stat", encoding="ascii") as file:
-            fields = [int(field) for field in file.readline().split()[1:9]]
+            fields = [int(field) for field in file.readline().split()[1:8]]
     except OSError:
         return None
-    user, nice, system, _idle, _waiting, *interrupts_and_steal = fields
-    return (user + nice + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK")  # type: ignore[attr-defined, no-any-return, unused-ignore]
+    user, nice, system, _idle, _waiting, *interrupts = fields
+    seconds: float = (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")  # type: ignore[attr-defined, unused-ignore]
+    return seconds - sum(map(cpu_of, _kernel_threads()))
+
+
+def _kernel_threads() -> list[int]:
+    """Return the ids of the kernel's threads; none in a container, which does not see them."""
+    try:
+        if Path("/proc/2/comm").read_text(encoding="utf-8") != "kthreadd\n":
+            return []
+        return [int(pid) for pid in Path("/proc/2/task/2/children").read_text(encoding="ascii").split()]
+    except OSError:
+        return []
+
+
+def busy_cores() -> float | None:
+    """Watch the machine for a second, and return how many cores were busy; None if there is no /proc."""
+    before = busy()
+    time.sleep(1.0)
+    after = busy()
+    return None if before is None or after is None else after - before
 
 
 def cpu_of(pid: int) -> float:
@@ -181,6 +203,10 @@ class Pair:
         """Measure connections with one call each. resume: let them resume TLS sessions."""
         return self._measured("dial", port=self.port, in_flight=in_flight, seconds=seconds, resume=resume)
 
+    def pace(self, rate: float, seconds: float) -> dict[str, float]:
+        """Measure tiny calls that start at a steady rate."""
+        return self._measured("pace", rate=rate, seconds=seconds)
+
     def chat(self, seconds: float) -> dict[str, float]:
         return self._measured("chat", seconds=seconds)
 
@@ -196,6 +222,10 @@ class Pair:
             found["others"] = max(0.0, machine_after - machine - ours) / elapsed
         found["cores"] = found["cpu_us"] * found["calls_per_s"] / 1e6
         return found
+
+    def cpu(self) -> float:
+        """Return the seconds of CPU that server and client have used."""
+        return float(self.server.ask("usage")["cpu"] + self.client.ask("usage")["cpu"])
 
     def server_memory(self) -> float:
         """Return the server's resident bytes after a garbage collection."""

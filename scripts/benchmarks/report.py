@@ -14,8 +14,7 @@ from importlib import metadata
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.actors import queued_jobs, tasks
-from benchmarks.actors.commit import COUNTS
+from benchmarks.actors import tasks
 from benchmarks.processes import available, halves
 from benchmarks.results import FOREIGN, Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
@@ -24,6 +23,17 @@ from benchmarks.targets import Verdict, verdicts
 PACKAGES = ("betterproto", "grpclib", "h2", "grpcio", "protobuf")
 #: Columns of each scenario: metric, heading, decimals. The first metric is compared.
 COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
+    "expectations": (
+        ("calls_per_s", "calls/s", 0),
+        ("client_us", "client CPU µs", 1),
+        ("server_us", "server CPU µs", 1),
+        ("others", "others", 2),
+        ("p50_us", "p50 µs", 0),
+        ("p99_us", "p99 µs", 0),
+        ("kb", "KB each", 1),
+        ("percent", "% of a core", 3),
+    ),
+    "pythons": (("cpu_us", "CPU µs, both sides", 0), ("calls_per_s", "per second", 0), ("others", "others", 2)),
     "codec": (
         ("all_us", "all, µs", 2),
         ("construct_us", "construct", 2),
@@ -65,12 +75,6 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "startup": (("ms", "ms", 0),),
     "first-reply": (("cpu_ms", "CPU ms", 0), ("modules", "modules", 0)),
-    "layers": (
-        ("tiny_client", "tiny, client", 2),
-        ("tiny_server", "tiny, server", 2),
-        ("typical_client", "typical, client", 2),
-        ("typical_server", "typical, server", 2),
-    ),
     "raft": (
         ("calls_per_s", "puts/s", 0),
         ("client_us", "client CPU µs", 1),
@@ -103,13 +107,6 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("s", "until it serves, s", 1),
         ("calls_per_s", "calls/s", 0),
     ),
-    "stages": tuple((metric, heading, 0 if metric == "python_calls" else 1) for metric, heading in COUNTS.items()),
-    "steady": (
-        ("mib", "memory, MiB", 1),
-        ("mib_more", "over the first half", 1),
-        ("disk", "disk, MiB", 1),
-        ("disk_more", "over the first half", 1),
-    ),
     "containers": (("figure", "measured", 2), ("failed", "failed calls", 0), ("statements", "statements/s", 1)),
     "idle": (("percent", "% of a core", 2),),
     "data": (
@@ -136,7 +133,6 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     "listing": (("figure", "ratio", 2), ("ours_us", "µs", 0), ("theirs_us", "against, µs", 0)),
     "steps": (("figure", "ratio, or count", 2), ("ours", "in workers", 0), ("theirs", "on threads", 0)),
     "queues": (("figure", "ratio, or MiB", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
-    "jobs": tuple((metric, heading, 1) for metric, heading in queued_jobs.METRICS.items()),
     "tasks": tuple((metric, heading, 1) for metric, heading in tasks.METRICS.items()),
     "django": (("ms", "ms", 2),),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
@@ -174,13 +170,14 @@ PEER = {
     "release": "the other installation",
     "transport": "the other installation",
     "cost": "the other installation",
-    "jobs": "the other installation",
     "follow": "no backup",
     "transactions": "PostgreSQL",
     "workflows": "Restate",
 }
 #: Scenarios without a peer.
 ALONE = {
+    "expectations",
+    "pythons",
     "slow-streams",
     "balancing",
     "commands",
@@ -188,7 +185,6 @@ ALONE = {
     "failover",
     "join",
     "page",
-    "layers",
     "listing",
     "live",
     "queues",
@@ -199,9 +195,7 @@ ALONE = {
     "burst",
     "backlog",
     "shards",
-    "stages",
     "state",
-    "steady",
     "tasks",
     "telemetry",
 }
@@ -211,7 +205,11 @@ Row = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """The circumstances of a run."""
+    """The circumstances of a run.
+
+    Attributes:
+        busy_before: the cores that were busy in the second before the run. None if the system does not tell.
+    """
 
     command: str
     machine: str
@@ -221,17 +219,10 @@ class Facts:
     seconds: float
     quick: bool
     placement: str
-    load_before: tuple[float, float, float]
-    load_after: tuple[float, float, float]
+    busy_before: float | None
 
     @classmethod
-    def gather(
-        cls,
-        run: Run,
-        arguments: Sequence[str],
-        before: tuple[float, float, float],
-        after: tuple[float, float, float],
-    ) -> Facts:
+    def gather(cls, run: Run, arguments: Sequence[str], busy_before: float | None) -> Facts:
         return cls(
             command=shlex.join(["scripts/bench", *arguments]),
             machine=f"{os.cpu_count()} × {cpu_name()}, {platform.system()} {platform.release()}",
@@ -241,14 +232,13 @@ class Facts:
             seconds=run.seconds,
             quick=run.quick,
             placement=placement(),
-            load_before=before,
-            load_after=after,
+            busy_before=busy_before,
         )
 
     @property
     def was_busy(self) -> bool:
         """Whether the machine had other work before the run."""
-        return self.load_before[0] > 0.5
+        return self.busy_before is not None and self.busy_before > FOREIGN
 
     def caption(self) -> str:
         """Return the line below a table of the documentation. The table itself marks its disturbed rows."""
@@ -259,10 +249,9 @@ class Facts:
 
     def lines(self) -> Iterator[str]:
         packages = ", ".join(f"{name} {version}" for name, version in self.packages.items())
-        before, after = (" ".join(f"{value:.2f}" for value in load) for load in (self.load_before, self.load_after))
         repeats = "one repeat" if self.repeats == 1 else f"{self.repeats} interleaved repeats"
         yield f"{self.machine}; {self.python}; {packages}"
-        yield f"{repeats} of {self.seconds:g} s; load average {before} before, {after} after"
+        yield f"{repeats} of {self.seconds:g} s"
         yield self.placement
         if self.quick:
             yield "A quick run shows that everything works, not how fast: few calls, 100 streams instead of 1,000."
@@ -322,8 +311,6 @@ def rows(results: Results, scenario: str) -> Iterator[Row]:
     for case in results.cases(scenario):
         for contender in results.contenders(scenario):
             spread = results.spread(scenario, case, contender, metric)
-            if spread is None:
-                continue
             ratio = results.ratio(scenario, case, metric, contender, PEER.get(scenario, REFERENCE))
             compared = () if scenario in ALONE else (ratio_text(ratio),)
             rest = [
@@ -332,8 +319,11 @@ def rows(results: Results, scenario: str) -> Iterator[Row]:
                 else number(other.median, digits)
                 for name, _, digits in others
             ]
-            width = f"{number(spread.low, decimals)}–{number(spread.high, decimals)}"
-            yield (case, contender, number(spread.median, decimals), width, *compared, *rest)
+            if spread is not None:
+                width = f"{number(spread.low, decimals)}–{number(spread.high, decimals)}"
+                yield (case, contender, number(spread.median, decimals), width, *compared, *rest)
+            elif any(rest):
+                yield (case, contender, "", "", *compared, *rest)
 
 
 def build() -> str:

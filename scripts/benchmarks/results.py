@@ -10,7 +10,7 @@ from typing import Any
 
 #: A figure is noisy if its (max - min) / median is larger.
 NOISY = 0.30
-#: A figure is disturbed if other processes use more cores in most repeats; the kernel and the progress line need some.
+#: A figure is disturbed if other processes use more cores in most repeats; the progress line needs some.
 FOREIGN = 0.15
 
 

@@ -90,6 +90,7 @@ class ClientSide:
             "connect": self.connect,
             "dial": self.dial,
             "run": self.run,
+            "pace": self.pace,
             "chat": self.chat,
             "hold": self.hold,
             "close": self.close,
@@ -103,6 +104,10 @@ class ClientSide:
 
     async def run(self, work: str, in_flight: int, seconds: float, size: int) -> dict[str, float]:
         return await self.client.run(work, in_flight, seconds, size)
+
+    async def pace(self, rate: float, seconds: float) -> dict[str, float]:
+        """Make `rate` tiny calls a second on the first connection."""
+        return await load.open_loop(self.client.callers("tiny", 0)[0], rate, seconds)
 
     async def dial(self, port: int, in_flight: int, seconds: float, resume: bool) -> dict[str, float]:
         """Connect, make one call and disconnect, again and again."""

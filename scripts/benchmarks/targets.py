@@ -124,7 +124,7 @@ def _balancing_targets() -> Iterator[Target]:
 def _stream_targets() -> Iterator[Target]:
     for case in slow_streams.WORKS:
         rate = times(slow_streams.TRANSPORT, case, "per_cpu_s", theirs=failover.OTHER)
-        yield Target(f"{case}, for each second of CPU, against 0.5.0", rate, 0.97 if "tiny" in case else 0.95)
+        yield Target(f"{case}, per second of CPU, against {failover.OTHER}", rate, 0.97 if "tiny" in case else 0.95)
     failed = value(slow_streams.SLOW, slow_streams.READERS, "failed")
     yield Target(f"failures among {slow_streams.READERS}", failed, 0, more=False, unit="streams")
     for case in slow_streams.UNREAD:
@@ -335,7 +335,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("PyPy: server alone, p99 of typical calls, 64 in flight", slowest, 5, 2, more=False, unit="ms")
     first = value("startup", "import and first call", "ms")
     yield Target("import and first call, over bare asyncio", first, 200, more=False, unit="ms")
-    for client, bound, aim in (("Channel", 1.3, 1.0), ("OrbitClient", 2.0, 1.3)):
+    for client, bound, aim in (("Channel", 1.2, 0.9), ("OrbitClient", 2.0, 1.3)):
         cpu = times(first_reply.SCENARIO, client, "cpu_ms", theirs="grpclib")
         yield Target(f"CPU from the start to the first reply, {client} against grpclib", cpu, bound, aim, more=False)
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import math
-import os
 import re
+import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
@@ -14,7 +17,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import headline, report, summary, targets, works
+from benchmarks import expectations, headline, report, summary, targets, works
 from benchmarks.actors import (
     commit,
     durable,
@@ -22,26 +25,23 @@ from benchmarks.actors import (
     live,
     outbox,
     postgres,
-    queued_jobs,
-    queued_jobs_side,
     rows,
     workflows,
 )
 from benchmarks.cluster import containers, raft, raft_side
-from benchmarks.load import turns
-from benchmarks.network import cost_chart, costs, foreign
+from benchmarks.load import open_loop, turns
+from benchmarks.network import cost_chart, costs, foreign, pythons
 from benchmarks.operations import data
 from benchmarks.plot import svg
-from benchmarks.processes import Contender, halves
+from benchmarks.processes import Contender, environment, halves
 from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
 from orbit_lite.testing.etcd import find_etcd
-from orbit_proto.orbit import lite
 from tests import needs
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
-LOAD = (0.1, 0.1, 0.1)
+QUIET = 0.1
 PAGE = Path(__file__).parents[2] / "docs/contributing/performance.md"
 
 
@@ -58,7 +58,7 @@ def verdict(found: Results, name: str) -> targets.Verdict:
 
 
 def facts(run: Run) -> report.Facts:
-    return report.Facts.gather(run, ["--quick"], LOAD, LOAD)
+    return report.Facts.gather(run, ["--quick"], QUIET)
 
 
 def test_a_spread_has_median_and_extremes() -> None:
@@ -255,7 +255,9 @@ def test_a_quick_run_of_django_measures_all_its_targets():
 
 @pytest.mark.slow
 def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
-    stages = commit.count_stages()  # the clock stands still: a transfer that waits for a timer never ends
+    command = [sys.executable, "-m", "benchmarks.actors.stages_side"]
+    # The clock stands still: a transfer that waits for a timer never ends.
+    stages = json.loads(subprocess.check_output(command, env=environment(), timeout=120))
     transfer, first = stages["all, for a transfer"], stages["all, for a first call"]
     assert transfer["entries"] <= 1.2
     assert transfer["messages"] <= 15
@@ -344,31 +346,45 @@ def test_without_restate_workflows_are_measured_alone_with_a_note(monkeypatch: p
     assert measured == [workflows.MEMORY, workflows.STEP_COST]
 
 
+@pytest.mark.bench
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # it starts several nodes, and waits for whole runs
-def test_queued_jobs_are_measured_with_their_entries_and_messages() -> None:
-    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+def test_a_quick_run_fills_the_comparisons_with_orbit_rs_and_of_interpreters():
+    run = Run((Contender(OURS, OURS), Contender(f"{OURS}, Other", OURS)), repeats=1, seconds=0.05, quick=True)
     try:
-        for _, step in queued_jobs.queued_jobs(run):
+        for _, step in (*expectations.expectations(run), *pythons.pythons(run)):
             step()
     finally:
         run.end()
-    for case in queued_jobs.CASES:
-        for metric in queued_jobs.METRICS:
-            [figure] = run.results.get(queued_jobs.SCENARIO, case, OURS, metric)
-            assert figure > 0
+    for name, count in (("expectations", len(expectations.EXPECTATIONS)), ("pythons", len(pythons.CASES))):
+        table = summary.renewed(f"<!-- scripts/bench writes {name} -->\n<!-- to here -->", run, "")
+        assert len(re.findall(r"\d\** \| \**[\d.,e-]+\** \|$", table, re.MULTILINE)) == count
 
 
-def test_the_calls_of_clients_are_no_messages_between_nodes() -> None:
-    counts = [
-        ("rpc_server_request_size_bytes_count", "RaftPeer/Append", 1),
-        ("rpc_server_response_size_bytes_count", "RaftPeer/Append", 2),
-        ("rpc_client_call_duration_seconds_count", "Actors/Invoke", 10),
-        ("rpc_server_request_size_bytes_count", "Actors/Invoke", 100),
-        ("rpc_server_request_size_bytes_count", "NodeAdmin/GetStatus", 1000),
+def test_a_figure_that_misses_its_expectation_is_bold():
+    run = Run((Contender(OURS, OURS),))
+    for row in expectations.EXPECTATIONS:
+        run.results.add(expectations.SCENARIO, row.case, OURS, {row.metric: 20_000 if row.least else 2000})
+    table = summary.renewed("<!-- scripts/bench writes expectations -->\n<!-- to here -->", run, "")
+    assert [line.split(" | ")[0] for line in table.splitlines() if "**" in line] == [
+        "| 100,000–500,000 on a pool of ten",
+        "| about 80,000 at 1 KB",
+        "| 0.5–1 ms at the median",
+        "| 100–500 KB for a connection",
+        "| under 1 % of CPU when idle",
     ]
-    samples = [lite.Sample(name, {"rpc_method": f"orbit.lite.{method}"}, count) for name, method, count in counts]
-    assert queued_jobs_side.messages_between_nodes(samples) == 23
+
+
+async def test_a_pause_of_the_client_counts_for_all_calls_that_were_due_meanwhile():
+    pauses = [0.05]
+
+    async def call():
+        if pauses:
+            time.sleep(pauses.pop())  # noqa: ASYNC251
+        await asyncio.sleep(0)
+
+    found = await open_loop(call, rate=1000, seconds=0.02)
+    assert found["calls"] == 20
+    assert found["p50_us"] >= 30_000
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:
@@ -416,7 +432,7 @@ def test_the_chart_and_the_table_of_costs_show_each_ratio_and_mark_losses():
 
 def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None:
     page = "Before.\n<!-- scripts/bench writes raft -->\nold\n<!-- to here -->\nAfter.\n"
-    other = "<!-- scripts/bench writes etcd -->\nkept\n<!-- to here -->\n"
+    other = "<!-- scripts/bench writes shards -->\nkept\n<!-- to here -->\n"
     run = Run((Contender(OURS, OURS), Contender(f"{OURS}, PyPy", OURS)))
     for contender, speeds in ((OURS, (5503, 3540, 5845)), (f"{OURS}, PyPy", (2486,)), ("etcd", (10_460,))):
         for speed in speeds:
@@ -428,14 +444,13 @@ def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None
     assert summary.renewed(page + other, run, "By a command.") == page.replace("old\n", table) + other
 
 
-def test_a_run_of_the_whole_page_has_one_caption():
+@pytest.mark.parametrize("names", ["", " first-reply raft"])
+def test_a_caption_has_the_command_for_its_own_table(names):
     run = Run((Contender(OURS, OURS),))
-    for scenario in summary.SCENARIOS:
-        run.results.add(scenario, "64 in flight", OURS, {"calls_per_s": 7})
-    page = "".join(f"<!-- scripts/bench writes {name} -->\n<!-- to here -->" for name in (summary.CAPTION, "raft"))
-    before, after = summary.renewed(page, run, "By a command.").split("By a command.")
-    assert "puts/s" in after
-    assert "puts/s" not in before
+    run.results.add("raft", "64 in flight", OURS, {"calls_per_s": 7})
+    caption = f"`scripts/bench{names} --repeats 3 --markdown page.md` on a machine."
+    table = summary.renewed("<!-- scripts/bench writes raft -->\n<!-- to here -->", run, caption)
+    assert "\n`scripts/bench raft --repeats 3` on a machine.\n" in table
 
 
 def test_a_table_of_single_samples_has_no_ranges():
@@ -453,9 +468,13 @@ def test_a_table_has_no_column_for_an_interpreter_that_did_not_run_its_scenario(
 
 
 def test_the_page_has_a_place_for_each_table() -> None:
-    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(
-        [summary.CAPTION, *summary.TABLES]
-    )
+    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(summary.TABLES)
+
+
+def test_each_table_of_the_page_names_its_command_and_may_be_quoted():
+    for table in re.findall(r"<!-- scripts/bench writes .*?<!-- to here -->", PAGE.read_text("utf-8"), re.DOTALL):
+        assert re.search(r"^`scripts/bench [^`]+` on \d+ × ", table, re.MULTILINE), table
+        assert not re.search("not to be quoted|other work|disturbed", table), table
 
 
 def test_the_figures_of_the_readme_are_those_of_the_page() -> None:
@@ -487,14 +506,14 @@ def test_a_disturbed_run_says_so() -> None:
 
 
 def test_a_caption_names_a_quick_run_and_a_busy_machine():
-    assert "other work" not in report.Facts.gather(Run(()), [], LOAD, LOAD).caption()
-    assert "other work" in report.Facts.gather(Run(()), [], (2.0, 0.0, 0.0), LOAD).caption()
-    assert "not to be quoted" in report.Facts.gather(Run((), quick=True), [], LOAD, LOAD).caption()
+    assert "other work" not in report.Facts.gather(Run(()), [], QUIET).caption()
+    assert "other work" in report.Facts.gather(Run(()), [], 2.0).caption()
+    assert "not to be quoted" in report.Facts.gather(Run((), quick=True), [], QUIET).caption()
 
 
 def test_noise_is_judged_row_by_row():
     run = Run((Contender(OURS, OURS),))
-    quiet, disturbed, wide, _ = headline.PEERS
+    quiet, disturbed, wide = (case for case, peer in headline.RATIOS if peer == "grpc.aio")
     for case, rates, others in ((quiet, (30, 40), 0.0), (disturbed, (30, 40), 0.5), (wide, (8, 22), 0.0)):
         for rate in rates:
             run.results.add("headline", case, OURS, {"calls_per_s": rate, "others": 0.0})
@@ -508,6 +527,6 @@ def test_noise_is_judged_row_by_row():
 
 def test_a_busy_machine_is_reported() -> None:
     run = Run(())
-    busy = report.Facts.gather(run, [], (os.cpu_count() or 1, 0.0, 0.0), LOAD)
+    busy = report.Facts.gather(run, [], 1.0)
     assert any("not quiet" in line for line in busy.lines())
     assert not any("not quiet" in line for line in facts(run).lines())

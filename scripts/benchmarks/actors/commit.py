@@ -2,14 +2,13 @@
 
 `commit`: durable calls on one node and on three, beside one UPDATE of PostgreSQL. `release`: each kind of durable
 work, beside the installation that `--against` names. `cost`: the CPU of plain and durable calls on one node,
-beside that installation. `stages`: the work of one call, counted.
+beside that installation.
 
 Nodes are started by the command line with default settings, and the client is a process of its own.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import socket
@@ -28,7 +27,7 @@ from benchmarks.processes import PYPY_COLLECTOR, ROOT, Contender, Process, SideF
 from benchmarks.run import COMPILING, OURS, Run, Step
 from orbit_lite.testing.postgres import LocalPostgres
 
-COMMIT, RELEASE, COST, STAGES = "commit", "release", "cost", "stages"
+COMMIT, RELEASE, COST = "commit", "release", "cost"
 KEYS, QUICK_KEYS = 1_000, 50
 #: Case: nodes, calls in flight, and the least and the wanted ratio to PostgreSQL.
 CALLS = {
@@ -54,15 +53,6 @@ WORKS = {
     )
 }
 COSTS = {"plain calls, 64 in flight": "plain", "durable calls, 64 in flight": "call"}
-#: What `stages` counts, with its headings.
-COUNTS = {
-    "python_calls": "Python calls",
-    "messages": "messages",
-    "entries": "log entries",
-    "syncs": "syncs",
-    "hand_overs": "thread hand-overs",
-    "tasks": "tasks",
-}
 
 
 class Nodes(Side):
@@ -185,23 +175,3 @@ def _against_other(run: Run, scenario: str, setting: str, cases: dict[str, tuple
         contenders.append(Contender(OTHER, OTHER, run.against))
     run.results.note(scenario, OURS, setting + "; no --against: nothing to compare with" * (not run.against))
     yield from Sides(run, scenario).steps(contenders, cases)
-
-
-def stages(run: Run) -> Iterator[Step]:
-    def add() -> None:
-        for stage, found in count_stages().items():
-            run.results.add(STAGES, stage, OURS, found)
-
-    run.results.note(STAGES, OURS, "one durable call alone: three nodes and the client together")
-    yield STAGES, add
-
-
-def count_stages() -> dict[str, dict[str, float]]:
-    """Return the counts of benchmarks.actors.stages_side. Raises SideFailed."""
-    command = [sys.executable, "-m", "benchmarks.actors.stages_side"]
-    try:
-        done = subprocess.run(command, env=environment(), stdout=subprocess.PIPE, check=True, timeout=120)
-    except subprocess.SubprocessError as error:
-        raise SideFailed(f"{STAGES}: {error}") from error
-    found: dict[str, dict[str, float]] = json.loads(done.stdout)
-    return found

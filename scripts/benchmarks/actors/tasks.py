@@ -30,7 +30,7 @@ ON_POSTGRES = "a run on PostgreSQL"
 CELERY = "Celery on Redis"
 PROCRASTINATE = "procrastinate"
 #: Each of our cases, with the case to which it is compared.
-PAIRS = ((JOB, ONE_NODE), (JOB, CELERY), (UNQUEUED_JOB, CELERY), (ONE_NODE, CELERY), (ON_POSTGRES, PROCRASTINATE))
+PAIRS = ((JOB, CELERY), (UNQUEUED_JOB, CELERY), (ON_POSTGRES, PROCRASTINATE))
 #: The cases that measure the start of `orbit-lite serve` on a new folder, with their numbers of jobs.
 EMPTY_START = "start of an empty node"
 FULL_START = "start with 250 jobs"

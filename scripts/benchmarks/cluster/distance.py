@@ -34,7 +34,7 @@ SCENARIO = "distance"
 LARGE = "one command of 1 MB at 2 Mbit/s"
 CATCH_UP = "catching up on 2 MB at 1 Mbit/s"
 CASES = (LARGE, CATCH_UP)
-METRICS = {"s": "seconds", "bytes": "bytes on the links ÷ payload", "elections": "elections"}
+METRICS = {"s": "seconds", "elections": "elections"}
 ROUND_TRIP = 0.08
 MBIT = 125_000  # bytes a second
 #: Bytes of each command that a member misses.

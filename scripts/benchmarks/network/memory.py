@@ -37,7 +37,7 @@ def memory(run: Run) -> Iterator[Step]:
         yield f"memory: {streams:,} streams, {contender.name}", partial(open_streams, run, contender, streams)
 
 
-def connections(run: Run, contender: Contender, count: int) -> None:
+def connections(run: Run, contender: Contender, count: int, scenario: str = "memory") -> None:
     with Pair(contender) as pair:
         pair.connect(4)
         pair.run("tiny", 16, USED)
@@ -45,7 +45,7 @@ def connections(run: Run, contender: Contender, count: int) -> None:
         before = pair.server_memory()
         pair.connect(count)
         pair.expect(count)
-        run.results.add("memory", CONNECTIONS, contender.name, kilobytes(pair.server_memory() - before, count))
+        run.results.add(scenario, CONNECTIONS, contender.name, kilobytes(pair.server_memory() - before, count))
 
 
 def open_streams(run: Run, contender: Contender, count: int) -> None:

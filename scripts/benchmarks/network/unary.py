@@ -1,4 +1,4 @@
-"""Unary calls: two works at several numbers in flight, through the pool, and payloads of four sizes."""
+"""Unary calls: two works at several numbers in flight, and payloads of four sizes."""
 
 from __future__ import annotations
 
@@ -9,8 +9,6 @@ from benchmarks.run import Run, Step
 
 WORKS = ("tiny", "typical")
 IN_FLIGHT = (1, 16, 128)
-POOL = (1, 4, 10)
-POOL_IN_FLIGHT = 128
 #: Most loads of RAMP seconds until a pool has opened all its connections, since it dials them one after the other.
 RAMPS, RAMP = 100, 0.1
 PAYLOADS = {"0 B": 0, "1 KB": 1 << 10, "64 KB": 1 << 16, "1 MB": 1 << 20}
@@ -21,27 +19,12 @@ def case(work: str, in_flight: int) -> str:
     return f"{work}, {in_flight} in flight"
 
 
-def pool_case(work: str, connections: int) -> str:
-    return f"{work}, {connections} connection{'s' if connections > 1 else ''}"
-
-
 def unary(run: Run) -> Iterator[Step]:
     for work in WORKS:
         for in_flight in IN_FLIGHT:
             yield from measured(run, "unary", case(work, in_flight), work, in_flight)
     for contender in run.of_kind("grpclib"):
         run.results.note("unary", contender.name, "h2 lets 100 of 128 calls run at once")
-
-
-def pool(run: Run) -> Iterator[Step]:
-    for contender in run.contenders:
-        ours = contender.kind == "orbit-lite"
-        text = "its pool, soft_stream_limit lowered so that all connections open" if ours else "connections in turn"
-        run.results.note("pool", contender.name, f"{text}; {POOL_IN_FLIGHT} calls in flight")
-    for work in WORKS:
-        for connections in POOL:
-            name = pool_case(work, connections)
-            yield from measured(run, "pool", name, work, POOL_IN_FLIGHT, connections=connections, pooled=True)
 
 
 def payload(run: Run) -> Iterator[Step]:
