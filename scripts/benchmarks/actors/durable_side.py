@@ -14,7 +14,7 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
@@ -127,6 +127,7 @@ class Node:
         for start in range(0, count, ROWS):
             recent = Recent()
             recent.records = {f"{name}{number:07}": record for number in range(start, min(count, start + ROWS))}
+            head = replace(head, records=head.records + len(recent.records))
             tables.write(recent, dump_head(head, owner), forget_before=0)
         tables.close()
 
