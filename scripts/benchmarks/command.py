@@ -164,6 +164,10 @@ def arguments() -> argparse.Namespace:
     if unknown := sorted({*found.scenarios} - {*SCENARIOS}):
         parser.error(f"no scenario {', '.join(unknown)}: there are {', '.join(SCENARIOS)}")
     found.scenario = [*(found.scenario or ()), *found.scenarios]
+    if found.markdown and not found.python:
+        text = found.markdown.read_text(encoding="utf-8")
+        if tables := summary.tables_with_other_interpreter(text, found.scenario or summary.SCENARIOS):
+            parser.error(f"--markdown: add --python, or these tables would lose a column: {', '.join(tables)}")
     return found
 
 

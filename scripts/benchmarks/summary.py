@@ -7,7 +7,7 @@ whose scenarios it has all measured.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from benchmarks import expectations, headline
@@ -143,6 +143,15 @@ TABLES = {
 SCENARIOS = list(dict.fromkeys(figure.scenario for figures in TABLES.values() for figure in figures))
 
 _MARKED = re.compile(r"(<!-- scripts/bench writes (\w+) -->\n).*?(<!-- to here -->)", re.DOTALL)
+
+
+def tables_with_other_interpreter(page: str, scenarios: Collection[str]) -> list[str]:
+    """Return the names of the page's tables that these scenarios renew, and whose command has `--python`."""
+    return [
+        marked[2]
+        for marked in _MARKED.finditer(page)
+        if " --python " in marked[0] and all(figure.scenario in scenarios for figure in TABLES[marked[2]])
+    ]
 
 
 def renewed(page: str, run: Run, caption: str) -> str:

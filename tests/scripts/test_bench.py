@@ -467,6 +467,16 @@ def test_a_table_has_no_column_for_an_interpreter_that_did_not_run_its_scenario(
     assert "| figure | median | beside |\n" in table
 
 
+def test_a_run_that_would_drop_the_column_of_another_interpreter_is_refused(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_bytes(PAGE.read_bytes())
+    command = [sys.executable, PAGE.parents[2] / "scripts/bench", "pythons", "raft", "--quick", "--markdown", page]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert ended.returncode == 2
+    assert ended.stderr.endswith("add --python, or these tables would lose a column: pythons\n")
+    assert page.read_bytes() == PAGE.read_bytes()
+
+
 def test_the_page_has_a_place_for_each_table() -> None:
     assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(summary.TABLES)
 
