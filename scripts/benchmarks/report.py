@@ -337,7 +337,7 @@ def target_title(facts: Facts) -> str:
     return "targets (of a quick run: not to be quoted)" if facts.quick else "targets"
 
 
-TARGET_HEADINGS = ("figure", "at least", "goal", "found", "min–max", "")
+TARGET_HEADINGS = ("figure", "required", "goal", "found", "min–max", "")
 
 
 def judged(run: Run) -> list[Verdict]:

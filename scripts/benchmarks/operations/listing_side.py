@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import statistics
 import tempfile
 import time
@@ -78,6 +79,7 @@ class Side:
 
 
 async def main() -> None:
+    logging.getLogger("orbit_lite.actors").setLevel(logging.ERROR)  # hides the warning of the run that must fail
     async with AsyncExitStack() as stack:
         await serve(Side(stack).commands())
 
