@@ -87,6 +87,7 @@ class Side(ABC):
         elapsed, machine_after = time.perf_counter() - started, busy()
         used = self.cpu() - cpu
         found["server_us"] = used / found["calls"] * 1e6
+        found["cpu_us"] = found["client_us"] + found["server_us"]
         if machine is not None and machine_after is not None:
             ours = used + found["client_us"] * found["calls"] / 1e6
             found["others"] = max(0.0, machine_after - machine - ours) / elapsed

@@ -1,4 +1,4 @@
-"""The CPU of client and server for a call and for a new channel, on each interpreter that `--python` names."""
+"""The CPU of client and server for calls and for a new channel, on each interpreter that `--python` names."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+from benchmarks.actors import commit, durable
 from benchmarks.contender import CERTIFICATES
 from benchmarks.network import tls, unary
 from benchmarks.processes import Contender, Pair
@@ -24,7 +25,8 @@ CALLS = {
 }
 CHANNEL = "a new channel with its first call"
 SECURE_CHANNEL = "the same with a full mutual TLS handshake"
-CASES = (COLD, *CALLS, CHANNEL, SECURE_CHANNEL)
+DURABLE_CALL = "a durable call on one node"
+CASES = (COLD, *CALLS, CHANNEL, SECURE_CHANNEL, DURABLE_CALL)
 
 
 def pythons(run: Run) -> Iterator[Step]:
@@ -35,6 +37,7 @@ def pythons(run: Run) -> Iterator[Step]:
         yield from unary.measured(run, SCENARIO, case, work, in_flight, size=size, contenders=contenders)
     yield f"{SCENARIO}: {CHANNEL}", partial(measure_channels, run, CHANNEL, {})
     yield f"{SCENARIO}: {SECURE_CHANNEL}", partial(measure_secure_channels, run)
+    yield from commit.Sides(run, SCENARIO).steps(contenders, {DURABLE_CALL: (1, "call", durable.IN_FLIGHT)})
 
 
 def measure_cold(run: Run, contender: Contender) -> None:
