@@ -29,15 +29,17 @@ def test_each_row_gets_one_run_while_the_nodes_of_a_cluster_are_killed(outbox, s
 from django.db import transaction
 from store.tasks import note
 with transaction.atomic("outbox"):
-    print(*(note.enqueue(number).id for number in range(300)))
+    print(*(note.enqueue(int(number)).id for number in sys.argv[1:]))
 """
-    ids = in_project(code).split()
-    for number, node in nodes.items():
-        wait_until(lambda: text_of("notes"))
+    for (node_port, node), numbers in zip(nodes.items(), (range(300), range(300, 600)), strict=True):
+        before = text_of("notes")
+        ids = in_project(code, *map(str, numbers)).split()
+        wait_until(lambda before=before: text_of("notes") != before)
         node.kill()
         node.wait()
-        serve(*options, port=number)
-    wait_until(lambda: len(set(text_of("notes").split())) == 300)
-    assert outcomes(*ids) == [f"note [{number}] None" for number in range(300)]
-    assert len(text_of("notes").split()) <= 300 + 2 * 8  # a kill repeats the tasks that hold the queue's slots
+        serve(*options, port=node_port)
+        # The tasks end before the next kill: a node without a disk cannot clear a call that two kills have interrupted.
+        wait_until(lambda count=numbers.stop: len(set(text_of("notes").split())) == count)
+        assert outcomes(*ids) == [f"note [{number}] None" for number in numbers]
+    assert len(text_of("notes").split()) <= 600 + 2 * 8  # a kill repeats the tasks that hold the queue's slots
     assert "outside this node's cluster" not in text_of("node.log")
