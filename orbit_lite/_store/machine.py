@@ -558,7 +558,8 @@ class RecordsMachine:
         finally:
             if self._thread is not None:
                 self._thread.shutdown()
-            self._tables.close()
+            with self._lock:  # sqlite3 crashes the process if the event loop uses a connection while it closes
+                self._tables.close()
 
 
 def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -307,6 +308,24 @@ for _ in range(5):
 """
     spoiling = {**os.environ, "MALLOC_PERTURB_": "165"}  # glibc overwrites freed memory
     assert subprocess.run([sys.executable, "-c", program], env=spoiling).returncode == 0
+
+
+def test_no_question_runs_while_the_tables_close(tmp_path, monkeypatch):
+    """Python's sqlite3 crashes the process if a thread uses a connection that another thread is closing."""
+    machine = RecordsMachine(tmp_path)
+    close_tables, questions = machine._tables.close, []
+
+    def close_beside_a_question():
+        questions.append(thread.submit(machine.calls_of, ACTORS[0]))
+        wait(questions, timeout=0.2)
+        close_tables()
+
+    monkeypatch.setattr(machine._tables, "close", close_beside_a_question)
+    with ThreadPoolExecutor(1) as thread:
+        machine.close()
+    with pytest.raises(StoreFailed, match="closed database") as failed:
+        questions[0].result()
+    assert not isinstance(failed.value, StoreCorrupt)
 
 
 def test_a_change_of_an_actor_in_use_is_checked_without_the_tables():
