@@ -84,8 +84,11 @@ class TransportConfig(Config):
     no call: if packets were lost, open calls wait a little over twice as long."""
 
     max_message_size: int = size(16 * MIB, 1, LARGEST_MESSAGE)
-    """Largest message in bytes, in both directions, except for the results of actors. Orbit-RS receives at most 4 MiB
-    outside its TransactionService."""
+    """Largest message in bytes, except for the results of actors. It limits replies, and also requests unless
+    `max_send_size` is set. Orbit-RS receives at most 4 MiB outside its TransactionService."""
+
+    max_send_size: int | None = size(None, 1, LARGEST_MESSAGE, none="auto")
+    """Largest request in bytes. The default is `max_message_size`."""
 
     retry_attempts: int = whole(3, 0, 100)
     """How often a failed call is retried: 3 means at most 4 attempts, and 0 turns retries off. With any value but 0,
@@ -253,7 +256,11 @@ class ServerConfig(Config):
     """Settings of a server."""
 
     max_message_size: int = size(16 * MIB, 1, LARGEST_MESSAGE)
-    """Largest message in bytes, in both directions, except for the results of actors."""
+    """Largest message in bytes, except for the results of actors. It limits requests, and also replies unless
+    `max_send_size` is set."""
+
+    max_send_size: int | None = size(None, 1, LARGEST_MESSAGE, none="auto")
+    """Largest reply in bytes, except for the results of actors. The default is `max_message_size`."""
 
     max_concurrent_streams: int = whole(256, 1, (1 << 31) - 1)
     """Maximum calls that run at once on one connection. The server refuses further calls, which are safe to retry. For

@@ -19,6 +19,7 @@ def test_the_transport_has_the_defaults_of_orbit_rs() -> None:
         "keep_alive_interval": 30.0,
         "keep_alive_timeout": 10.0,
         "max_message_size": 16 * 1024 * 1024,
+        "max_send_size": None,
         "retry_attempts": 3,
         "retry_backoff_initial": 0.1,
         "retry_backoff_multiplier": 2.0,

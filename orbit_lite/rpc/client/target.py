@@ -76,7 +76,8 @@ class Target:
         self.endpoint = endpoint
         self.tracing = tracing
         self.request_timeout = config.request_timeout
-        self.max_request_size = self.max_reply_size = config.max_message_size
+        self.max_request_size = config.max_send_size or config.max_message_size
+        self.max_reply_size = config.max_message_size
         self._max_result_size = LARGEST_MESSAGE
         self.packed: bool | str = check_compression(compression) is not None
         self.interceptors = tuple(interceptors)

@@ -81,23 +81,33 @@ class ServedMethod:
     Create it on the method's first call: creating the codecs of all methods would delay the server's start.
 
     Args:
+        max_size: the largest request, in bytes.
+        max_send_size: the largest reply, except for the results of actors. None means `max_size`.
         packed: whether replies may be compressed.
         stats: counts the method's calls, and measures its messages. None keeps no statistics.
     """
 
-    __slots__ = ("decode", "frame", "frame_packed", "max_size", "method", "stats")
+    __slots__ = ("decode", "frame", "frame_packed", "max_send_size", "max_size", "method", "stats")
 
-    def __init__(self, method: Method, max_size: int, *, packed: bool, stats: MethodStats | None = None) -> None:
+    def __init__(
+        self,
+        method: Method,
+        max_size: int,
+        *,
+        max_send_size: int | None = None,
+        packed: bool,
+        stats: MethodStats | None = None,
+    ) -> None:
         self.method = method
         self.stats = stats
-        #: Largest message in bytes, in both directions, except for the results of actors.
         self.max_size = max_size
+        self.max_send_size = max_send_size or max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)
         write, record = encoder(method.reply_type), None
         if stats is not None:
             self.decode = _measured(self.decode, stats.requests)
             record = stats.replies.new.append
-        largest = LARGEST_MESSAGE if method.path in RESULT_PATHS else max_size
+        largest = LARGEST_MESSAGE if method.path in RESULT_PATHS else self.max_send_size
         #: Encodes a reply and adds its prefix.
         self.frame: Callable[[object], Framed] = framer(write, largest, record=record, apart=True)
         #: The same for callers that accept compressed messages, or None if this server does not compress.
@@ -298,7 +308,9 @@ class ServerCall(Generic[Q, R]):
         usual = self._served
         method = Method.of(self.method.path, self.method, bytes, bytes)
         is_packed = self._frame is usual.frame_packed
-        self._served = ServedMethod(method, usual.max_size, packed=is_packed, stats=usual.stats)
+        self._served = ServedMethod(
+            method, usual.max_size, max_send_size=usual.max_send_size, packed=is_packed, stats=usual.stats
+        )
         self._frame = self._served.frame_packed or self._served.frame
 
     def _take_ready(self) -> Q:

@@ -434,8 +434,13 @@ class Server:
         served = route.served
         if served is None:
             stats = self.stats.method(head.path) if self._counts else None
-            largest = self.config.max_message_size
-            served = route.served = ServedMethod(route.method, largest, packed=self._packed, stats=stats)
+            served = route.served = ServedMethod(
+                route.method,
+                self.config.max_message_size,
+                max_send_size=self.config.max_send_size,
+                packed=self._packed,
+                stats=stats,
+            )
         call = self._make_call(stream, served, head, self._cancel_call)
         if self._tracing is not None and self._tracing.serves(head):
             work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))

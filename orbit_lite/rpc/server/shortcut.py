@@ -96,7 +96,7 @@ class Shortcut:
                 start_now(connection.loop, self._check(call, context, refusals))
             if refusals:
                 return 0, Remainder(call, refusals.pop())
-            done, remainder = context.run(self._take, connection, call, run, stats, served.max_size)
+            done, remainder = context.run(self._take, connection, call, run, stats, served)
         finally:
             call.status, call.has_ended = OK, True  # for tasks that the calls have started
             stream.on_failure = None  # breaks a reference cycle
@@ -127,15 +127,17 @@ class Shortcut:
             outcomes.append(error)
 
     def _take(
-        self, connection: Connection, call: ServerCall[bytes, bytes], run: Run, stats: MethodStats, largest: int
+        self, connection: Connection, call: ServerCall[bytes, bytes], run: Run, stats: MethodStats, served: ServedMethod
     ) -> tuple[int, Remainder | None]:
         loop, h2, outbox = connection.loop, connection.h2, connection.outbox
+        max_request = served.max_size
+        max_reply = served.max_send_size
         outcomes: list[Any] = []
         requests, replies, durations = stats.requests.new, stats.replies.new, stats.latency.new
         done, began, deadline = 0, call.started, inf if call.deadline is None else call.deadline.at
         for stream_id, data in run:
             size = len(data) - _PREFIX_SIZE
-            if size > largest or stream_id not in h2.streams or began >= deadline or connection.ended is not None:
+            if size > max_request or stream_id not in h2.streams or began >= deadline or connection.ended is not None:
                 break
             request = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
             if len(request) != size:
@@ -148,7 +150,7 @@ class Shortcut:
                 return done, Remainder(call, outcomes.pop())
             reply = outcomes.pop()
             size = len(reply)
-            if size > largest or call.opening is not RESPONSE_HEAD or call.closing is not OK_TRAILERS:
+            if size > max_reply or call.opening is not RESPONSE_HEAD or call.closing is not OK_TRAILERS:
                 return done, Remainder(call, reply)
             framed = (SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size)) + reply
             if outbox.is_paused or not h2.reply(stream_id, RESPONSE_HEAD, framed, OK_TRAILERS):

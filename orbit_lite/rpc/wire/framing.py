@@ -91,7 +91,7 @@ def frame_message(message: bytes, max_size: int, *, packed: bool | str = False, 
     if len(message) > max_size:
         raise ResourceExhausted(
             f"message of {len(message)} bytes is larger than the limit of {max_size} bytes for sending "
-            "(max_message_size)",
+            "(max_send_size, or else max_message_size)",
             executed=Executed.NO,
             retryable=False,
         ) from OverLimit("Sent", len(message), max_size)

@@ -206,6 +206,18 @@ async def test_the_size_limit_holds_for_small_messages_too(data: bytes) -> None:
     assert ("grpc-status", "8") in trailers
 
 
+@pytest.mark.parametrize(("received", "sent", "status"), [(100, 101, "0"), (1000, 100, "8")])
+async def test_replies_have_their_own_size_limit(received, sent, status):
+    class Long(Wishes):
+        def _grant(self, wish):
+            return bytes(101) if wish == b"long" else b""
+
+    config = ServerConfig(max_message_size=received, max_send_size=sent, max_queue_time=None)
+    async with connected(Long(), config=config) as client:
+        [answer] = await client.ask([framed(b"long")])
+    assert ("grpc-status", status) in answer[-1]
+
+
 async def test_a_reply_waits_for_the_window_of_its_stream() -> None:
     service = Wishes()
     async with connected(service) as client:
