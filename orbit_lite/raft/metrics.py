@@ -77,3 +77,5 @@ class RaftMetrics:
             del self.round_trips[peer]
         for peer, histogram in sorted(self.round_trips.items()):
             yield Sample("orbit_raft_peer_round_trip_time_seconds", histogram, {"to": str(peer)})
+        for follower in status.followers if is_running else ():
+            yield Sample("orbit_raft_peer_stall_seconds", follower.stall, {"to": str(follower.node_id)})

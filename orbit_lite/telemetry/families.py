@@ -60,6 +60,10 @@ HELP: Mapping[str, str] = {
     "orbit_raft_wal_fsync_duration_seconds": "Time to write entries to the disk and sync it.",
     "orbit_raft_snapshot_save_duration_seconds": "Time to save a snapshot.",
     "orbit_raft_peer_round_trip_time_seconds": "Time until another member answers this node.",
+    "orbit_raft_peer_stall_seconds": (
+        "Time for which the member `to` has answered heartbeats but taken no entries; 0 until that is overdue. "
+        "Only the leader reports it."
+    ),
     "orbit_backup_complete_timestamp_seconds": "Latest moment that the backup in `folder` can restore, in Unix time.",
     "orbit_transfer_done_bytes": (
         "Bytes transferred so far of the state, snapshot or backup that this node is sending or receiving."

@@ -7,6 +7,7 @@ import pytest
 
 from orbit_lite.model import AppendEntriesRequest, NodeId
 from orbit_lite.raft import RaftConfig, Role, TimeoutNowRequest
+from orbit_lite.raft.metrics import RaftMetrics
 
 N2, N3 = NodeId("n2"), NodeId("n3")
 
@@ -86,6 +87,14 @@ def test_a_stalled_minority_is_named_until_it_takes_entries_and_the_leader_stays
     assert stalls(node) == {N3: pytest.approx(30, abs=0.3)}
     assert run(node, 2, reached={N2, N3}) is None
     assert stalls(node) == {}
+
+
+def test_a_metric_shows_the_stalled_member(lead):
+    node = lead()
+    run(node, 5, reached={N2})
+    samples = RaftMetrics().samples(node.core.status(), is_running=True, applied=0, pending=0)
+    shown = {sample.labels["to"]: sample.value for sample in samples if sample.name == "orbit_raft_peer_stall_seconds"}
+    assert shown == {str(N2): 0, str(N3): pytest.approx(5, abs=0.3)}
 
 
 def test_a_follower_that_was_away_is_not_stalled_when_it_returns(lead):
