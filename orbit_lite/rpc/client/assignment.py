@@ -25,6 +25,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from math import inf
 from typing import TYPE_CHECKING
 
 from orbit_lite import _lazy
@@ -41,6 +42,8 @@ __all__ = ["MAX_WAITING", "Assignment", "Postponed", "Slot", "Waiter"]
 AGE_JITTER = 0.1
 #: Most calls that may wait for one endpoint.
 MAX_WAITING = 10_000
+#: More calls than a connection ever has.
+_MANY = 1_000_000_000
 
 
 @dataclass(slots=True, eq=False)
@@ -104,6 +107,10 @@ class Assignment:
     dials: int = 0
     """Connections that are being dialled."""
     redial: Redial = field(init=False)
+    grows_at: float = field(init=False, default=0)
+    """After `take` has returned a slot with fewer calls than this, the caller need not ask `dial_due`."""
+    _review_at: float = field(init=False, default=-inf)
+    """Before this time no connection gets too old or too idle, so `take` need not look for such connections."""
 
     def __post_init__(self) -> None:
         self.redial = Redial(Backoff(self.config.redial_initial, self.config.redial_max))
@@ -129,8 +136,8 @@ class Assignment:
         """
         self.retire(now, self.config.max_idle)
         self._grant(now)
-        if not self.waiting and (slot := self._best(now, avoid)) is not None:
-            return self._take(slot, now)
+        if not self.waiting and (slot := self._assign(now, avoid)) is not None:
+            return slot
         delay = max(0.0, self.redial.next_dial - now)
         if delay > patience and not any(self._usable(now)):
             return Postponed(delay)
@@ -140,35 +147,13 @@ class Assignment:
         self.waiting.append(waiter)
         return waiter
 
-    def take_only(self, now: float) -> Slot | None:
-        """Fast path: assign a call to the endpoint's only connection, and return that connection's slot.
-
-        Return None unless there is exactly one connection, that connection is usable, no call is waiting, and the
-        connection's number of calls, including this call, is below `soft_stream_limit`.
-
-        This method never creates follow-up work. So the caller need not check afterwards for calls to wake, or for
-        connections to close or dial.
-        """
-        if len(self.slots) != 1 or self.waiting:
-            return None
-        slot = self.slots[0]
-        if (
-            slot.is_retiring
-            or now >= slot.retires
-            or slot.calls + 1 >= self.config.soft_stream_limit
-            or slot.connection.has_left
-            or now - slot.last_used >= self.config.max_idle
-        ):
-            return None
-        slot.calls += 1
-        return slot
-
     def take(self, now: float) -> Slot | None:
         """Assign a call to the best open connection, or return None if the call would have to wait."""
-        self.retire(now, self.config.max_idle)
-        if self.waiting or (slot := self._best(now, None)) is None:
-            return None
-        return self._take(slot, now)
+        if now >= self._review_at:
+            self._review(now)
+        return None if self.waiting else self._assign(now, None)
+
+    take_only = take  # a released name
 
     def leave(self, waiter: Waiter, now: float) -> None:
         """Remove a waiter from the line. If it has got a connection meanwhile, the next waiter gets that connection."""
@@ -227,6 +212,7 @@ class Assignment:
         retires = now + self.config.max_age * (1.0 + AGE_JITTER * (2.0 * draw - 1.0))
         slot = Slot(connection, self.redial.opened(now, draw), retires, last_used=now, opened_at=now)
         self.slots.append(slot)
+        self.changed()
         self._grant(now)
         return slot
 
@@ -254,6 +240,22 @@ class Assignment:
 
     # ------------------------------------------------------------ cleaning up
 
+    def changed(self) -> None:
+        """Record that a connection has begun or stopped to accept calls."""
+        self._review_at = -inf
+
+    def _review(self, now: float) -> None:
+        """Retire the connections that are due, and compute `grows_at` and the time of the next review."""
+        max_idle = self.config.max_idle
+        self.retire(now, max_idle)
+        usable = list(self._usable(now))
+        is_complete = len(usable) >= self.max_connections
+        self.grows_at = inf if is_complete else min(map(self._soft_limit, usable), default=0)
+        self._review_at = inf
+        for slot in usable:
+            idle_since = now if slot.calls else slot.last_used
+            self._review_at = min(self._review_at, slot.retires, idle_since + max_idle)
+
     def retire(self, now: float, max_idle: float) -> None:
         """Stop assigning calls to connections that are too old, or have been idle for `max_idle` seconds or more."""
         for slot in self.slots:
@@ -274,22 +276,42 @@ class Assignment:
     # ------------------------------------------------------------ decisions
 
     def _grant(self, now: float) -> None:
-        while self.waiting and (slot := self._best(now, self.waiting[0].avoid)) is not None:
+        while self.waiting and (slot := self._assign(now, self.waiting[0].avoid)) is not None:
             waiter = self.waiting.popleft()
-            waiter.slot = self._take(slot, now)
+            waiter.slot = slot
             self.granted.append(waiter)
 
-    def _best(self, now: float, avoid: Slot | None) -> Slot | None:
-        # While other connections are being dialled, calls above the soft limit wait for them.
-        limit = self._soft_limit if self.dials and not self.redial.failures else self._hard_limit
-        open_to_calls = (slot for slot in self._usable(now) if slot.calls < limit(slot))
-        return min(open_to_calls, key=lambda slot: (slot is avoid, slot.calls), default=None)
+    def _assign(self, now: float, avoid: Slot | None) -> Slot | None:
+        """Add a call to the connection with the fewest calls that has room, and return its slot, or else None.
 
-    @staticmethod
-    def _take(slot: Slot, now: float) -> Slot:
-        slot.calls += 1
-        slot.last_used = now
-        return slot
+        The connection with the fewest calls nearly always has room. The others are examined only if it has none.
+        """
+        candidates = self.slots
+        while candidates:
+            best = candidates[0]
+            fewest = _MANY
+            for slot in candidates:
+                if slot.calls < fewest and not slot.is_retiring:
+                    best = slot
+                    fewest = slot.calls
+            if self._has_room(best, now) and (best is not avoid or len(candidates) == 1):
+                best.calls += 1
+                best.last_used = now
+                return best
+            candidates = self._with_room(now, avoid)
+        return None
+
+    def _with_room(self, now: float, avoid: Slot | None) -> list[Slot]:
+        """Return the slots that can take another call. `avoid` is among them only if there is no other."""
+        slots = [slot for slot in self.slots if self._has_room(slot, now)]
+        return [slot for slot in slots if slot is not avoid] or slots
+
+    def _has_room(self, slot: Slot, now: float) -> bool:
+        if slot.is_retiring or now >= slot.retires or slot.connection.has_left:
+            return False
+        if self.dials and not self.redial.failures:  # calls above the soft limit wait for the new connections
+            return slot.calls < self._soft_limit(slot)
+        return slot.calls < self._hard_limit(slot)
 
     def _usable(self, now: float) -> Iterator[Slot]:
         for slot in self.slots:
@@ -302,7 +324,7 @@ class Assignment:
         A limit of 0 counts as 1, so that one call waits on the connection until the peer raises the limit.
         """
         limit = slot.connection.stream_limit
-        return self.config.soft_stream_limit if limit is None else max(1, limit)
+        return self.config.soft_stream_limit if limit is None else limit or 1
 
     def _soft_limit(self, slot: Slot) -> int:
         return min(self.config.soft_stream_limit, self._hard_limit(slot))
@@ -318,6 +340,7 @@ class Assignment:
         A retiring connection that has no calls left moves to the list `closing`. This method does not fail the
         calls on a lost connection: they get their error from the connection itself.
         """
+        self.changed()
         for slot in list(self.slots):
             if slot.connection.has_left and not slot.is_retiring:
                 slot.is_retiring = True

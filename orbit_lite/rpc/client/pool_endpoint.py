@@ -173,8 +173,9 @@ class PoolEndpoint:
         """Return a connection like `acquire`, or None if the call would have to wait."""
         if self._is_closed or self._line:
             return None
-        slot = self.assignment.take_only(now)
-        if slot is None and (slot := self.assignment.take(now)) is not None:
+        assignment = self.assignment
+        slot = assignment.take(now)
+        if assignment.closing or (slot is not None and slot.calls >= assignment.grows_at):
             self.carry_out()
         return slot
 
@@ -193,6 +194,8 @@ class PoolEndpoint:
             raise self._closed_error()
         self.on_wanted(self)
         now = self.last_used = monotonic()
+        if avoid is None and (slot := self.acquire_at_once(now)) is not None:
+            return slot
         patience = self.config.connect_timeout
         if deadline is not None:
             patience = min(patience, deadline.remaining(now))
@@ -331,6 +334,7 @@ class PoolEndpoint:
         self.carry_out()
 
     def _left(self, _: Connection) -> None:
+        self.assignment.changed()
         for observer in self.observers:
             observer.connection_left()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from dataclasses import dataclass
 
 import pytest
@@ -333,6 +334,7 @@ class AnyOrder(RuleBasedStateMachine):
             max_waiting=max_waiting,
             soft_stream_limit=2,
             max_age=50.0,
+            max_idle=3.0,
             redial_initial=1.0,
             redial_max=8.0,
         )
@@ -370,6 +372,24 @@ class AnyOrder(RuleBasedStateMachine):
                 self.expected.append(verdict)
         self.act()
 
+    @rule()
+    def take(self) -> None:
+        """Check that `take` decides as if it had examined every connection."""
+        if self.expected:
+            return
+        twin = deepcopy(self.pool)
+        twin.retire(self.now, twin.config.max_idle)
+        loads = [slot.calls for slot in twin.slots if twin._has_room(slot, self.now)]
+        slot = self.pool.take(self.now)
+        assert len(self.pool.closing) == len(twin.closing)
+        if slot is None:
+            assert not loads
+        else:
+            assert slot.calls == min(loads) + 1
+            assert slot.calls >= self.pool.grows_at or self.pool.dial_due(self.now) is None
+            self.held.append(slot)
+        self.act()
+
     @rule(data=st.data())
     def end(self, data: st.DataObject) -> None:
         if self.held:
@@ -404,6 +424,7 @@ class AnyOrder(RuleBasedStateMachine):
         if self.pool.slots:
             slot = data.draw(st.sampled_from(self.pool.slots))
             slot.connection.has_left = True
+            self.pool.changed()
 
     @rule(seconds=st.sampled_from([0.1, 2.0, 60.0]))
     def time_passes(self, seconds: float) -> None:
