@@ -1,6 +1,7 @@
 """A connection ends while the client's event loop does not run. The next call dials again, and does not fail."""
 
 import asyncio
+import math
 import socket
 import struct
 import threading
@@ -12,8 +13,11 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 
 import orbit_lite.grpcio as grpc
+from orbit_lite.fast import FAST
 from orbit_lite.rpc import Channel, ConnectionPool, Server
 from orbit_lite.rpc.link.connection import BUSY_REST
+from orbit_lite.rpc.link.sockets import has_unread
+from orbit_lite.rpc.wire.metadata import NOTHING
 
 PATH = "/test.Echo/Call"
 SHAPE = Cardinality.STREAM_STREAM
@@ -109,3 +113,39 @@ def test_a_call_after_a_rest_uses_a_new_connection(peer, kind, how):
             time.sleep(BUSY_REST)
             assert runner.run(ask(channel, shape, turns)) == StringValue("hello")
     assert peer.calls == 1 + len(rounds)
+
+
+@pytest.mark.no_uvloop
+@pytest.mark.skipif(not FAST, reason="without fast paths, no call is sent at once")
+@pytest.mark.parametrize(
+    ("gaps", "is_rest"),
+    [
+        pytest.param([0.002] * 100, False, id="a long burst"),
+        pytest.param([0.002] * 40 + [0.03] + [0.002] * 40, False, id="a collection in a burst"),
+        pytest.param([0.002] * 40 + [0.06], True, id="a frozen process in a burst"),
+        pytest.param([0.02] * 3, True, id="computing between calls"),
+    ],
+)
+async def test_calls_wait_for_unread_data_after_a_rest_but_not_in_a_burst(peer, monkeypatch, gaps, is_rest):
+    loop = asyncio.get_running_loop()
+    async with Channel("127.0.0.1", peer.server.port) as channel:
+        await ask(channel, "unary", 0)
+        transport = channel._connection.outbox.transport
+        headers = channel.target.request_headers(PATH, 60.0, NOTHING)
+
+        def is_sent_at_once():
+            return channel.open_at_once(headers, bytes(5), time.monotonic(), math.inf) is not None
+
+        now = loop.time() + 1.0
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda: now)
+            while not is_sent_at_once():  # noqa: ASYNC110  # the clock stands still
+                await asyncio.sleep(0)
+            channel._connection.outbox.flush()
+            while not has_unread(transport):
+                time.sleep(0.001)  # noqa: ASYNC251  # the loop must not read the reply
+            sent = []
+            for gap in gaps:
+                now += gap
+                sent.append(is_sent_at_once())
+    assert sent == [True] * (len(gaps) - 1) + [not is_rest]
