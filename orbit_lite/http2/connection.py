@@ -31,6 +31,8 @@ __all__ = ["LAST_STREAM_ID", "Connection"]
 #: Last stream id of a GOAWAY that only warns: "I will stop soon; nothing is refused yet" (RFC 9113 §6.8).
 LAST_STREAM_ID = (1 << 31) - 1
 
+#: DATA of this many bytes stays out of bytearrays, which PyPy fills and reads byte by byte.
+_LONG_DATA = 16 * 1024
 #: How many reset streams to remember, since frames may still arrive. The grpcio drop-in allows this many open streams.
 _REMEMBERED = 10_000
 #: The empty `reset_ids`, which all connections share until they reset a stream. Most never do.
@@ -53,6 +55,8 @@ class Connection:
     """
 
     __slots__ = (
+        "_ahead",
+        "_ahead_size",
         "_closing",
         "_frame_at",
         "_frame_end",
@@ -62,6 +66,7 @@ class Connection:
         "_lending",
         "_next_id",
         "_opening",
+        "_out",
         "_reader",  # only for `orbit_lite._compat`
         "_wished_window",
         "answers",
@@ -79,7 +84,6 @@ class Connection:
         "memory",
         "most_streams",
         "now",
-        "out",
         "peer",
         "probe",
         "receive_window",
@@ -110,8 +114,6 @@ class Connection:
         self.held = 0
         #: Bytes of DATA that the peer's connection window allows.
         self.send_window = DEFAULT_WINDOW
-        #: Output that waits to be sent. Read only: `take_output` removes it.
-        self.out = bytearray()
         #: A limit, shared by several connections, on how much their windows grow. Set it before the first stream.
         self.reserve: Reserve | None = None
         #: A user may store here the time at which it sent something. A frame that proves that the peer is reading
@@ -145,12 +147,16 @@ class Connection:
         self.unreturned = 0
         self.probe = BandwidthProbe(self.stream_window, config.largest_window) if config.adaptive_window else None
 
+        # The output is `_ahead` followed by `_out`. New frames are appended to `_out`, except for long DATA.
+        self._ahead: list[bytes | memoryview] | None = None
+        self._ahead_size = 0
+        self._out = bytearray()
         self._next_id = 1 if client else 2
         self._lending: Lending | None = None  # created on demand, since most connections lend nothing
         self._is_sparing = False  # see `spare`
         self._opening: ReadyBlock | None = None  # first block of the last whole request or response
         self._closing: ReadyBlock | None = None  # trailers of the last whole response
-        self._joinable = 0  # the stream whose DATA frame at the end of `out` may grow
+        self._joinable = 0  # the stream whose DATA frame at the end of `_out` may grow
         self._frame_at = self._frame_end = 0  # where that frame begins and ends
         self._frames_sent = 0  # DATA frames, or parts of one, that the budgets do not count yet
         self._start()
@@ -163,33 +169,68 @@ class Connection:
             (names.MAX_HEADER_LIST_SIZE, config.max_header_list_size),
         ]
         if self.is_client:
-            self.out += wire.PREFACE
+            self._out += wire.PREFACE
             values.insert(0, (names.ENABLE_PUSH, 0))
         else:
             values.insert(0, (names.MAX_CONCURRENT_STREAMS, config.max_concurrent_streams))
-        self.out += wire.settings_frame(values)
+        self._out += wire.settings_frame(values)
         if config.connection_window > DEFAULT_WINDOW:
-            self.out += wire.window_update_frame(0, config.connection_window - DEFAULT_WINDOW)
+            self._out += wire.window_update_frame(0, config.connection_window - DEFAULT_WINDOW)
 
     # ---------------------------------------------------------------- output
 
     @property
+    def out(self) -> bytearray:
+        """The output that waits to be sent. `take_output` removes it."""
+        if self._ahead is not None:
+            self.out = bytearray().join([*self._ahead, self._out])
+        return self._out
+
+    @out.setter
+    def out(self, output: bytearray) -> None:
+        self._out = output
+        self._ahead = None
+        self._ahead_size = self._joinable = 0
+
+    @property
     def has_output(self) -> bool:
         """Whether any bytes are waiting to be sent. `take_output` returns them."""
-        return bool(self.out)
+        return bool(self._out or self._ahead)
 
     @property
     def output_size(self) -> int:
         """The number of bytes that wait to be sent."""
-        return len(self.out)
+        return self._ahead_size + len(self._out)
 
     def take_output(self) -> bytearray:
         """Remove the output and return it, to be sent now."""
-        out, self.out = self.out, bytearray()
+        out = self.out
+        self._take_output()
+        return out
+
+    def _take_output(self) -> bytes | bytearray:
+        """Remove the output, and return it as the type that is cheaper to make."""
+        out, self._out = self._out, bytearray()
         self.answers = self._joinable = 0
         self.budgets.frames_sent += self._frames_sent
         self._frames_sent = 0
-        return out
+        ahead = self._ahead
+        if ahead is None:
+            return out
+        self._ahead = None
+        self._ahead_size = 0
+        return b"".join([*ahead, bytes(out)])
+
+    def _add_long(self, data: bytes | memoryview) -> None:
+        """Add the content of a DATA frame to the output. Immutable bytes are not copied until the output is taken."""
+        owner = data.obj if isinstance(data, memoryview) else data
+        if self._ahead is None:
+            self._ahead = []
+        self._ahead.append(bytes(self._out))
+        self._ahead.append(data if type(owner) is bytes else bytes(data))
+        self._ahead_size += len(self._out) + len(data)
+        self._out.clear()
+        self._joinable = 0
 
     # ---------------------------------------------------------------- streams
 
@@ -266,7 +307,7 @@ class Connection:
             or (number := self._next_id) > LAST_STREAM_ID
         ):
             return None
-        opening, out = self._opening, self.out
+        opening, out = self._opening, self._out
         if opening is None or opening.fields is not fields or opening.lexicon is not self.encoder.lexicon:
             opening = self._opening = ReadyBlock(self.encoder, fields, before_data=True)
         self._next_id = number + 2
@@ -276,7 +317,10 @@ class Connection:
         else:
             self._send_block(number, opening.block, 0)
             out += HEAD.pack(size << 8, END_STREAM, number)
-        out += data
+        if size < _LONG_DATA:
+            out += data
+        else:
+            self._add_long(data)
         self._frames_sent += 1
         self.send_window -= size
         return number
@@ -309,7 +353,7 @@ class Connection:
         stream.send_window -= size
         self.send_window -= size
         largest = self.peer.max_frame_size
-        out = self.out
+        out = self._out
         if size <= largest and not prefix:
             at = len(out)
             if (
@@ -321,21 +365,20 @@ class Connection:
             else:
                 self._joinable, self._frame_at = stream.id, at
                 out += HEAD.pack(size << 8, END_STREAM if end else 0, stream.id)
-            out += data
+            if size < _LONG_DATA:
+                out += data
+            else:
+                self._add_long(data)
             self._frame_end = len(out)
             self._frames_sent += 1
         else:
             view = memoryview(data)
-            parts: list[bytes | memoryview] = []
             for start in range(-len(prefix), len(view), largest):
                 stop = min(start + largest, len(view))
                 flags = END_STREAM if end and stop == len(view) else 0
-                parts += HEAD.pack((stop - start) << 8, flags, stream.id) + prefix, view[max(start, 0) : stop]
+                out += HEAD.pack((stop - start) << 8, flags, stream.id) + prefix
+                self._add_long(view[max(start, 0) : stop])
                 prefix = b""
-            if len(out) <= size:  # one buffer of the right size: growing `out` would copy it several times
-                self.out = bytearray().join([out, *parts])
-            else:
-                out += b"".join(parts)
             self._frames_sent += -(-size // largest)
         if end:
             self._end_sending(stream)
@@ -361,14 +404,17 @@ class Connection:
         if size > window or size > self.send_window or size > peer.max_frame_size:
             return False
         self.send_window -= size
-        opening, closing, out = self._opening, self._closing, self.out
+        opening, closing, out = self._opening, self._closing, self._out
         if opening is None or opening.fields is not head or opening.lexicon is not self.encoder.lexicon:
             opening = self._opening = ReadyBlock(self.encoder, head, before_data=True)
         if closing is None or closing.fields is not tail or closing.lexicon is not self.encoder.lexicon:
             closing = self._closing = ReadyBlock(self.encoder, tail, before_data=False)
         if opening.write is not None and closing.write is not None:
             out += opening.write(opening.word, END_HEADERS, number, opening.block, size << 8, 0, number)
-            out += data
+            if size < _LONG_DATA:
+                out += data
+            else:
+                self._add_long(data)
             out += closing.write(closing.word, END_HEADERS | END_STREAM, number, closing.block)
         else:
             self._send_block(number, opening.block, 0)
@@ -392,14 +438,14 @@ class Connection:
         size = len(block)
         largest = self.peer.max_frame_size
         if size <= largest:
-            self.out += HEAD.pack(size << 8 | wire.HEADERS, flags | END_HEADERS, stream_id) + block
+            self._out += HEAD.pack(size << 8 | wire.HEADERS, flags | END_HEADERS, stream_id) + block
             return
         kind = wire.HEADERS
         for start in range(0, size, largest):
             piece = block[start : start + largest]
             if start + largest >= size:
                 flags |= END_HEADERS
-            self.out += HEAD.pack(len(piece) << 8 | kind, flags, stream_id) + piece
+            self._out += HEAD.pack(len(piece) << 8 | kind, flags, stream_id) + piece
             kind, flags = wire.CONTINUATION, 0
 
     def _end_sending(self, stream: Stream) -> None:
@@ -416,7 +462,7 @@ class Connection:
         """End a stream at once by RST_STREAM. Does nothing if it is closed."""
         if self.remove(stream.id) is not None:
             stream.can_send = stream.can_receive = False
-            self.out += wire.reset_frame(stream.id, code)
+            self._out += wire.reset_frame(stream.id, code)
             self.remember(stream.id)
 
     def remember(self, stream_id: int, *, by_peer: bool = False) -> None:
@@ -475,7 +521,7 @@ class Connection:
         self._is_sparing = is_sparing
         if self.config.request_budget is None:
             window = DEFAULT_WINDOW if is_sparing else self.stream_window
-            self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
+            self._out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
             for stream in filter(None, self.streams.values()):
                 self.credit(stream, 0)
 
@@ -581,24 +627,24 @@ class Connection:
             return
         if self._lending is not None and self._lending.lent and self.probe is not None:
             self._widen_connection(2 * min(self._needed_window(), self.stream_window + self._lending.lent))
-        self.out += wire.window_update_frame(stream.id, size)
+        self._out += wire.window_update_frame(stream.id, size)
         stream.receive_window += size
         if not lent:
             stream.unreturned = 0
 
     def give_back(self) -> None:
         """Send a WINDOW_UPDATE that returns the bytes read since the last update to the connection's receive window."""
-        self.out += wire.window_update_frame(0, self.unreturned)
+        self._out += wire.window_update_frame(0, self.unreturned)
         self.receive_window += self.unreturned
         self.unreturned = 0
 
     def ping(self, data: bytes) -> None:
         """Send a PING with eight bytes of data. The answer causes a PingAcknowledged event."""
-        self.out += wire.ping_frame(data)
+        self._out += wire.ping_frame(data)
 
     def send_empty_settings(self) -> None:
         """Send SETTINGS that change nothing. The peer has to acknowledge them (RFC 9113 §6.5.3)."""
-        self.out += wire.settings_frame(())
+        self._out += wire.settings_frame(())
 
     def go_away(self, code: int, last_stream_id: int | None = None, debug: bytes = b"") -> None:
         """Send GOAWAY, so that the peer opens no more streams. Open streams continue.
@@ -611,7 +657,7 @@ class Connection:
         if self.goaway_sent is not None:
             last = min(last, self.goaway_sent)  # it must not grow (RFC 9113 §6.8)
         self.goaway_sent = last
-        self.out += wire.goaway_frame(last, code, debug)
+        self._out += wire.goaway_frame(last, code, debug)
 
     def is_idle(self, stream_id: int) -> bool:
         """Return whether the stream was never opened (RFC 9113 §5.1)."""
@@ -631,7 +677,7 @@ class Connection:
         self.answers += 1
         if self.answers > self.config.max_queued_answers:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "the peer does not read our answers", b"too_many_pings")
-        self.out += frame
+        self._out += frame
 
     def widen_windows(self, window: int) -> None:
         """Set the receive window of each stream to `window`, and the connection's window to a few times that.
@@ -644,7 +690,7 @@ class Connection:
         if self.config.request_budget is None:
             self.stream_window = window
             if not self._is_sparing:
-                self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
+                self._out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
             for stream in filter(None, self.streams.values()):
                 stream.receive_window += change
         self._widen_connection(4 * window)
@@ -652,7 +698,7 @@ class Connection:
     def _widen_connection(self, window: int) -> None:
         whole = min(window, 2 * self.config.largest_window, LARGEST_WINDOW)
         if whole > self.connection_window:
-            self.out += wire.window_update_frame(0, whole - self.connection_window)
+            self._out += wire.window_update_frame(0, whole - self.connection_window)
             self.receive_window += whole - self.connection_window
             self.connection_window = whole
 

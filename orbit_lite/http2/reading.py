@@ -488,7 +488,7 @@ class FrameReader:
         """
         h2 = self.connection
         if h2.reset_ids[stream_id]:
-            h2.out += wire.reset_frame(stream_id, ErrorCode.STREAM_CLOSED)
+            h2._out += wire.reset_frame(stream_id, ErrorCode.STREAM_CLOSED)
             h2.remember(stream_id)
 
     # ---------------------------------------------------------------- header blocks
@@ -581,7 +581,7 @@ class FrameReader:
             return
         if h2.held >= h2.config.max_concurrent_streams:
             h2.budgets.refuse()
-            h2.out += wire.reset_frame(stream_id, ErrorCode.REFUSED_STREAM)
+            h2._out += wire.reset_frame(stream_id, ErrorCode.REFUSED_STREAM)
             h2.remember(stream_id)
             return
         stream = Stream(stream_id, h2.peer.initial_window_size, h2.stream_window)
@@ -606,7 +606,7 @@ class FrameReader:
         if h2.is_idle(stream_id):  # RST_STREAM is not allowed for it (RFC 9113 §6.4)
             raise ConnectionFault(fault.code, fault.reason) from fault
         stream = h2.remove(stream_id)
-        h2.out += wire.reset_frame(stream_id, fault.code)
+        h2._out += wire.reset_frame(stream_id, fault.code)
         h2.remember(stream_id)
         if stream is not None:
             stream.can_send = stream.can_receive = False

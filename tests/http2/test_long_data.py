@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.http2 import ErrorCode, Http2Config
+from orbit_lite.http2 import Connection, ErrorCode, Http2Config
 from orbit_lite.http2.events import DataReceived, StreamReset
 from orbit_lite.http2.windows import BandwidthProbe
 from tests.http2.conftest import DATA, END_STREAM, PADDED, Wire, frame, parse
@@ -114,3 +114,34 @@ def test_probes_rest_while_the_window_is_large_enough():
     assert probe.received(900, 5.2)
     assert probe.answered(5.2) == 2000
     assert probe.received(900, 5.2)
+
+
+@given(
+    messages=st.lists(
+        st.tuples(st.sampled_from([1, 300, 16_383, 16_384, 70_000]), st.booleans(), st.booleans()), max_size=6
+    ),
+    frame_size=st.sampled_from([16_384, 65_536]),
+    as_bytearray=st.booleans(),
+)
+def test_the_output_has_short_and_long_data_in_order_and_as_it_was_sent(messages, frame_size, as_bytearray):
+    client = Connection(Http2Config(), client=True, now=0.0)
+    stream = client.open(((":method", "POST"),))
+    client.take_output()
+    client.peer.max_frame_size = frame_size
+    client.send_window = stream.send_window = 1 << 20
+    sent = b""
+    for number, (size, is_mutable, reads_out) in enumerate(messages):
+        content = random.Random(number).randbytes(size)
+        buffer = bytearray(content)
+        client.send_data(stream, memoryview(buffer).toreadonly() if is_mutable else content)
+        buffer[:] = bytes(size)
+        sent += content
+        assert client.has_output
+        if reads_out:
+            assert client.output_size == len(client.out)
+    size = client.output_size
+    output = client.take_output() if as_bytearray else client._take_output()
+    assert type(output) is bytearray or not as_bytearray
+    assert len(output) == size
+    assert b"".join(parsed.payload for parsed in parse(bytes(output))) == sent
+    assert (client.has_output, client.output_size, client.out) == (False, 0, b"")

@@ -77,9 +77,9 @@ def _may_wait(h2: Http2) -> bool:
     That requires that the output consists of a few control frames only. The server must also have room left in its
     flow-control windows, even without the WINDOW_UPDATE frames in that output.
     """
-    out, at = h2.out, 0
-    if len(out) > MOST_BYTES:
+    if h2.output_size > MOST_BYTES:
         return False
+    out, at = h2.out, 0
     unsent: Counter[int] = Counter()  # by stream: bytes of its window that the server does not know of
     while at < len(out):
         word, _, stream_id = HEAD.unpack_from(out, at)

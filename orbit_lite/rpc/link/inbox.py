@@ -75,9 +75,9 @@ class Inbox:
                 self._woken, outbox.is_answering = [], len(woken) > 1  # what several tasks send is still collected
                 fire_all(woken, self._loop)
             outbox.is_reading = outbox.is_answering = False
-        if self._h2.out:
+        if self._h2.has_output:
             outbox.flush()
-            if outbox.is_paused and len(self._h2.out) > OUTPUT_LIMIT:
+            if outbox.is_paused and self._h2.output_size > OUTPUT_LIMIT:
                 connection.give_up("the peer does not read what it asked for")
         if reader.has_more:
             if self._more is None and outbox.transport is not None:

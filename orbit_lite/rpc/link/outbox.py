@@ -103,15 +103,16 @@ class Outbox:
         """Write the connection's pending output to the transport, unless the transport has paused writing."""
         self._unsent = 0
         transport = self.transport
-        if transport is None or not self._h2.out or self.is_paused or transport.is_closing():
+        size = self._h2.output_size
+        if transport is None or not size or self.is_paused or transport.is_closing():
             return
         if self._hush is None or not self._hush.holds():
-            written = self.written + len(self._h2.out)
+            written = self.written + size
             if written >= self._next_receipt and not self._h2.streams and self._may_ask_for_receipt():
                 self.ask_for_receipt()
-                written = self.written + len(self._h2.out)
+                written = self.written + self._h2.output_size
             self.written = written
-            transport.write(self._h2.take_output())
+            transport.write(self._h2._take_output())
 
     def _may_ask_for_receipt(self) -> bool:
         # After a GOAWAY the socket may close at any time, and an answer that arrives then would reset the connection.
@@ -122,7 +123,7 @@ class Outbox:
 
         Return the number of those bytes. The attribute `delivered` reaches this number when the answer arrives.
         """
-        sent = self.written + len(self._h2.out)
+        sent = self.written + self._h2.output_size
         self._h2.ping(sent.to_bytes(8))
         self._receipts += (sent,)
         self._next_receipt = sent + RECEIPT_BYTES
@@ -173,7 +174,7 @@ class Outbox:
                 since the last flush reach `BATCH`.
             is_last: True if the call will send nothing more.
         """
-        if len(self._h2.out) >= BATCH_BYTES:
+        if self._h2._ahead_size + len(self._h2._out) >= BATCH_BYTES:  # `output_size`, without the cost of a call
             self.flush()
             return
         if self.is_answering:
@@ -211,7 +212,7 @@ class Outbox:
         large, up to a limit, so that a long stream needs few system calls.
         """
         unsent = self._unsent = self._unsent + MESSAGE
-        if unsent >= self.batch or len(self._h2.out) >= BATCH_BYTES:
+        if unsent >= self.batch or self._h2._ahead_size + len(self._h2._out) >= BATCH_BYTES:
             self.batch = min(2 * self.batch, BATCH)
             self.flush()
         elif self.turn is None and not self.is_reading:

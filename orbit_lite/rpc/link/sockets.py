@@ -7,6 +7,7 @@ import asyncio
 import math
 import os
 import socket
+from array import array
 from collections.abc import Iterator
 from contextlib import suppress
 from weakref import WeakKeyDictionary
@@ -39,10 +40,12 @@ def read_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
     Each connection copies its data out before the next connection reads. Without this buffer, asyncio would allocate
     READ_SIZE bytes for each read. The C library gets so large a block from the system each time, and returns it. That
     takes three system calls and a page fault, which cost more than the read itself.
+
+    The buffer is an array, because PyPy copies out of a bytearray byte by byte.
     """
     buffer = _read_buffers.get(loop)
     if buffer is None:
-        buffer = _read_buffers[loop] = memoryview(bytearray(READ_SIZE))
+        buffer = _read_buffers[loop] = memoryview(array("B", bytes(READ_SIZE)))
     return buffer
 
 
