@@ -17,7 +17,7 @@ def extension_object(scope: Scope, full_name: str, field: pb.FieldDescriptorProt
     """Return the Python source that assigns an `Extension` object to the extension's name in the module."""
     pool = scope.schema.pool
     outer = full_name.rpartition(".")[0]
-    meta, type_name = described_in(pool, outer, scope.schema.extension_rules[full_name], field)
+    meta, type_name = described_in(pool, outer, pool.symbol(full_name).rules, field)
     if not is_repeated(field) and meta.proto_type != "message":  # an extension has presence in every syntax
         meta = dataclasses.replace(meta, optional=True)
     meta = dataclasses.replace(meta, proto_name=None, json_name=None)

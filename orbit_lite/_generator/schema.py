@@ -12,7 +12,7 @@ from betterproto.casing import sanitize_name
 
 from orbit_lite._generator import library, names
 from orbit_lite.codec import Message, decode, encode
-from orbit_lite.codec.declarations import Rules, declared, extensions_of, get, is_map_entry, option, rules_of
+from orbit_lite.codec.declarations import declared, extensions_of, get, is_map_entry, option
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError, DescriptorPool, FileSet
 from orbit_lite.codec.wire import MAX_FIELD_NUMBER
 from orbit_lite.errors import quote
@@ -107,7 +107,6 @@ class Schema:
         self.pool = DescriptorPool()
         self.packages: dict[str, Package] = {}
         self.comments: dict[str, str] = {}
-        self.extension_rules: dict[str, Rules] = {}  # by extension: the rules of the file that declares it
         self._imports: dict[str, list[str]] = {}
         self._files = dict(map(self._read, files))
         if unknown := [name for name in sources if name not in self._files]:
@@ -193,11 +192,9 @@ class Schema:
             is_entry = isinstance(item, pb.DescriptorProto) and is_map_entry(item)
             if is_entry or isinstance(item, pb.MethodDescriptorProto):
                 continue
-            if full_name in package.declarations:  # the pool does not know extensions
+            if full_name in package.declarations:  # the pool does not check the names of extensions
                 raise DescriptorError(f"{full_name} is declared twice")
             package.declarations[full_name] = item
-            if isinstance(item, pb.FieldDescriptorProto):
-                self.extension_rules[full_name] = rules_of(file)
             if is_of_library:
                 package.of_library.update(_classes_of(full_name, item), [full_name])
 

@@ -183,11 +183,20 @@ def extensions_of(file: pb.FileDescriptorProto) -> Iterator[tuple[str, pb.FieldD
     """Yield (full name, descriptor) for each extension that the file declares. Raises DescriptorError."""
     messages = [(name, item) for name, item in declared(file) if isinstance(item, pb.DescriptorProto)]
     for scope, descriptor in [(get(file, "package", ""), file), *messages]:
-        for field in get(descriptor, "extension", ()):
-            name = _full_name(f"{scope}." if scope else "", field)
-            if int(get(field, "type", 0)) not in _KINDS:
-                raise DescriptorError(f"{name}: no such type")
-            yield name, field
+        yield from extensions_in(scope, descriptor)
+
+
+def extensions_in(scope: str, descriptor: Any) -> Iterator[tuple[str, pb.FieldDescriptorProto]]:
+    """Yield (full name, descriptor) for each extension directly within a file or a message. Raises DescriptorError.
+
+    Args:
+        scope: the file's package, or the message's full name.
+    """
+    for field in get(descriptor, "extension", ()):
+        name = _full_name(f"{scope}." if scope else "", field)
+        if int(get(field, "type", 0)) not in _KINDS:
+            raise DescriptorError(f"{name}: no such type")
+        yield name, field
 
 
 def _declared_in(scope: str, message: pb.DescriptorProto, depth: int) -> Iterator[tuple[str, Any]]:

@@ -16,7 +16,7 @@ __all__ = ["describe"]
 
 
 def describe(full_name: str, descriptor: Any, rules: Rules) -> str:
-    """Return the declaration of a message, enum, service or method, with all that it contains.
+    """Return the declaration of a message, enum, service, method or extension, with all that it contains.
 
     Names of types omit the scope that they share with `full_name`.
     """
@@ -27,6 +27,10 @@ def describe(full_name: str, descriptor: Any, rules: Rules) -> str:
         return _enum(descriptor)
     if isinstance(descriptor, pb.ServiceDescriptorProto):
         return _block("service", descriptor, [_method(scope, method) for method in get(descriptor, "method", ())])
+    if isinstance(descriptor, pb.FieldDescriptorProto):
+        return (
+            f"extend {quote(_type(scope, descriptor.extendee), 1000)} {{\n  {_field(scope, descriptor, rules, {})}\n}}"
+        )
     return _method(scope.rpartition(".")[0], descriptor)
 
 

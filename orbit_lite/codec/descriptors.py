@@ -34,6 +34,7 @@ from orbit_lite.codec.declarations import (
     Rules,
     SymbolNotFound,
     declared,
+    extensions_in,
     features_of,
     get,
     given,
@@ -133,7 +134,7 @@ class ServiceDescriptor:
 
 @dataclass(frozen=True, slots=True)
 class Symbol:
-    """A message, enum, service or method that a .proto file in a `DescriptorPool` declares.
+    """A message, enum, service, method or extension that a .proto file in a `DescriptorPool` declares.
 
     Attributes:
         rules: the default behaviour of fields in that file, such as packing.
@@ -170,6 +171,8 @@ class DescriptorPool:
     def __init__(self) -> None:
         self._files: dict[str, ProtoFile] = {}
         self._symbols: dict[str, Symbol] = {}
+        self._extensions: dict[str, Symbol] = {}
+        self._extended: dict[str, dict[str, Symbol]] = {}  # the same extensions, by the message that they extend
         self._classes: dict[str, type[Any]] = {}
         self._utf8_extensions: dict[str, list[int]] = {}  # by message: the extensions that must be valid UTF-8
 
@@ -190,19 +193,23 @@ class DescriptorPool:
         file = ProtoFile(name, package, dependencies, bytes(serialized_file))
         symbols: dict[str, Symbol] = {}
         try:
+            extensions = dict(extensions_in(package, descriptor))
             for full_name, item in declared(descriptor):
                 if other := self._symbols.get(full_name) or symbols.get(full_name):
                     raise DescriptorError(f"{full_name} is declared in {quote(other.file.name)} too")
                 symbols[full_name] = Symbol(item, file, rules)
+                if isinstance(item, pb.DescriptorProto):
+                    extensions.update(extensions_in(full_name, item))
         except DescriptorError as error:
             raise DescriptorError(f"{quote(name)}: {error.message}") from None
         self._files[name] = file
         self._symbols |= symbols
-        for item in (descriptor, *(symbol.descriptor for symbol in symbols.values())):
-            is_scope = isinstance(item, pb.FileDescriptorProto | pb.DescriptorProto)
-            for field in get(item, "extension", ()) if is_scope else ():
-                if field.type == pb.FieldDescriptorProtoType.TYPE_STRING and rules.of(features_of(field)).utf8:
-                    self._utf8_extensions.setdefault(_plain(field.extendee), []).append(field.number)
+        for full_name, field in extensions.items():
+            extended = self.resolve(full_name, field.extendee)
+            self._extensions[full_name] = Symbol(field, file, rules)
+            self._extended.setdefault(extended, {})[full_name] = self._extensions[full_name]
+            if field.type == pb.FieldDescriptorProtoType.TYPE_STRING and rules.of(features_of(field)).utf8:
+                self._utf8_extensions.setdefault(extended, []).append(field.number)
         return file
 
     def add_set(self, descriptor_set: bytes) -> tuple[ProtoFile, ...]:
@@ -229,12 +236,13 @@ class DescriptorPool:
         )
 
     def file_for_symbol(self, name: str) -> ProtoFile:
-        """Return the file that declares a message, enum, service or method. Raises SymbolNotFound."""
+        """Return the file that declares a message, enum, service, method or extension. Raises SymbolNotFound."""
         return self.symbol(name).file
 
     def find(self, name: str) -> Symbol | None:
         """Return the declaration of a full name, or None. A method may also be written `package.Service/Method`."""
-        return self._symbols.get(_plain(name))
+        name = _plain(name)
+        return self._symbols.get(name) or self._extensions.get(name)
 
     def symbol(self, name: str) -> Symbol:
         """Return the declaration of a full name; a method may also be written `package.Service/Method`.
@@ -292,6 +300,10 @@ class DescriptorPool:
                 return f"{scope}.{type_name}"
             scope = scope.rpartition(".")[0]
         return type_name
+
+    def _extensions_of(self, message: str) -> dict[str, Symbol]:
+        """Return the extensions of a message, by their full names."""
+        return self._extended.get(_plain(message), {})
 
     def _class(self, full_name: str, of: type[Any], build: Callable[[str, Symbol], type[Any]]) -> type[Any]:
         symbol = self.symbol(full_name)

@@ -1,23 +1,22 @@
 """Server reflection, v1 and v1alpha: describes the services of this process by the descriptors that ship with it.
 
 We send a file as the bytes that protoc wrote, together with the files that it needs; those go out only once per stream.
-We do not look for extensions, because Orbit's files use none.
 
 Source: grpc/doc/server-reflection.md, grpc/reflection/v1/reflection.proto.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
-from functools import cache, cached_property
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from importlib.resources import files
 from typing import Any
 
 import betterproto
 
-from orbit_lite.codec.descriptors import DescriptorPool, ProtoFile
+from orbit_lite.codec.descriptors import ProtoFile
 from orbit_lite.errors import Status, quote
 from orbit_lite.rpc.server.routes import Servable
+from orbit_lite.services._catalogue import Catalogue
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.grpc.reflection import v1, v1alpha
 
@@ -36,15 +35,11 @@ def reflection_services(
     Args:
         served: the services that the `Server` gets, or their full names.
         descriptors: serialized FileDescriptorSets of services beyond orbit-lite's own, as
-            `protoc --include_imports --descriptor_set_out` writes them.
+            `protoc --include_imports --descriptor_set_out` writes them. Their version of a file wins over orbit-lite's.
     """
-    given = tuple(descriptors)
-    shipped = shipped_descriptors()  # a started server may be unable to read its files
-    pool = cache(lambda: _read_pool([shipped, *given]))  # on first use: most nodes are never asked for descriptors
-    if given:
-        pool()  # refuses bad ones now
+    catalogue = Catalogue(descriptors, shipped_descriptors())  # a started server may be unable to read its files
     services = sorted(set(NAMES).union(*map(_names_of, served)))
-    return [_ReflectionV1(v1, pool, services), _ReflectionV1Alpha(v1alpha, pool, services)]
+    return [_ReflectionV1(v1, catalogue, services), _ReflectionV1Alpha(v1alpha, catalogue, services)]
 
 
 def _names_of(service: Servable | str) -> set[str]:
@@ -56,13 +51,6 @@ def shipped_descriptors() -> bytes:
     return files("orbit_proto").joinpath("descriptors.binpb").read_bytes()
 
 
-def _read_pool(descriptors: Iterable[bytes]) -> DescriptorPool:
-    pool = DescriptorPool()
-    for descriptor_set in descriptors:
-        pool.add_set(descriptor_set)
-    return pool
-
-
 class _Reflection(ClosingService):
     """Serves either version of reflection, whose messages differ only in their package.
 
@@ -70,14 +58,10 @@ class _Reflection(ClosingService):
         proto: the generated module of the version.
     """
 
-    def __init__(self, proto: Any, pool: Callable[[], DescriptorPool], services: list[str]) -> None:
+    def __init__(self, proto: Any, catalogue: Catalogue, services: list[str]) -> None:
         self._proto = proto
-        self._pool = pool
+        self._catalogue = catalogue
         self._services = services
-
-    @cached_property
-    def _files(self) -> dict[str, ProtoFile]:
-        return {file.name: file for file in self._pool().files}
 
     async def server_reflection_info(
         self, server_reflection_request_iterator: AsyncIterator[Any]
@@ -94,18 +78,22 @@ class _Reflection(ClosingService):
             case "list_services":
                 listed = proto.ListServiceResponse([proto.ServiceResponse(name) for name in self._services])
                 return {"list_services_response": listed}
-            case "file_by_filename" if value in self._files:
-                return self._with_dependencies(proto, self._files[value], sent)
+            case "file_by_filename" if value in self._catalogue.files:
+                return self._with_dependencies(proto, self._catalogue.files[value], sent)
             case "file_by_filename":
                 return _failure(proto, Status.NOT_FOUND, f"no file is named {quote(value)!r}")
             case "file_containing_symbol" | "all_extension_numbers_of_type":
-                symbol = self._pool().find(value)
-                if symbol is None:
+                file = self._catalogue.file_declaring(value)
+                if file is None:
                     return _failure(proto, Status.NOT_FOUND, f"no file here declares {quote(value)!r}")
                 if kind == "file_containing_symbol":
-                    return self._with_dependencies(proto, symbol.file, sent)
-                return {"all_extension_numbers_response": proto.ExtensionNumberResponse(base_type_name=value)}
+                    return self._with_dependencies(proto, file, sent)
+                numbers = sorted(self._catalogue.files_extending(value))
+                return {"all_extension_numbers_response": proto.ExtensionNumberResponse(value, numbers)}
             case "file_containing_extension":
+                file = self._catalogue.files_extending(value.containing_type).get(value.extension_number)
+                if file is not None:
+                    return self._with_dependencies(proto, file, sent)
                 extended = f"{quote(value.containing_type)} has no extension {value.extension_number}"
                 return _failure(proto, Status.NOT_FOUND, extended)
             case _:
@@ -121,9 +109,9 @@ class _Reflection(ClosingService):
         waiting = [file]
         while waiting:
             for name in waiting.pop().dependencies:
-                if name not in found and name not in sent and name in self._files:
-                    found[name] = self._files[name]
-                    waiting.append(self._files[name])
+                if name not in found and name not in sent and name in self._catalogue.files:
+                    found[name] = self._catalogue.files[name]
+                    waiting.append(self._catalogue.files[name])
         sent.update(found)
         return {"file_descriptor_response": proto.FileDescriptorResponse([file.serialized for file in found.values()])}
 

@@ -9,9 +9,10 @@ from typing import Any
 
 import betterproto
 import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from orbit_lite.codec import DecodeError
-from orbit_lite.codec.descriptors import DescriptorPool
+from orbit_lite.codec.descriptors import DescriptorError, DescriptorPool
 from orbit_lite.errors import Status
 from orbit_lite.services import GrpcHealthService, HealthState, reflection_services
 from orbit_lite.services.reflection import shipped_descriptors
@@ -125,7 +126,7 @@ async def test_an_unknown_name_gets_an_error_answer_and_the_stream_goes_on(
     assert message in error.error_message
 
 
-async def test_extensions_do_not_exist(ask: Any, proto: Any) -> None:
+async def test_a_message_without_extensions_has_no_numbers(ask: Any, proto: Any) -> None:
     extension = proto.ExtensionRequest("orbit.shared.MessageProto", 1000)
     answers = await ask(
         {"file_containing_extension": extension}, {"all_extension_numbers_of_type": "orbit.shared.MessageProto"}
@@ -148,6 +149,53 @@ USERS = b"\x0a\x19\x0a\x07u.proto\x12\x01u\x22\x03\x0a\x01M\x62\x06proto3"
 async def test_descriptors_of_users_are_served_too(ask: Any) -> None:
     [(_, content)] = await ask({"file_containing_symbol": "u.M"}, descriptors=[USERS])
     assert names_of(content) == ["u.proto"]
+
+
+def set_of(name, package, *messages, **more):
+    file = {"name": name, "package": package, "message_type": [{"name": message} for message in messages], **more}
+    return FileDescriptorSet(file=[file]).SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("name", "symbol"),
+    [
+        ("google/rpc/status.proto", "google.rpc.Status"),
+        ("google/protobuf/timestamp.proto", "google.protobuf.Timestamp"),
+        ("orbit/lite/raft.proto", "orbit.lite.Removed"),
+        ("vendored/node.proto", "orbit.shared.NodeIdProto"),
+    ],
+)
+async def test_the_users_version_of_a_file_wins_and_our_other_files_keep_their_imports(ask, name, symbol):
+    given = set_of(name, *symbol.rsplit(".", 1))
+    questions = [{"file_containing_symbol": one} for one in ("orbit.shared.MessageProto", symbol)]
+    [(_, ours), *answers] = await ask(*questions, {"file_by_filename": name}, descriptors=[given])
+    assert [content.file_descriptor_proto[0] in given for _, content in answers] == [True, True]
+    assert set(names_of(ours)) == MESSAGES_NEEDS
+
+
+@pytest.mark.parametrize(("name", "older"), [("u.proto", "A"), ("orbit/u.proto", "Moved")])
+async def test_of_two_sets_with_one_file_the_fuller_version_is_served(ask, name, older):
+    newer = set_of(name, "u", "A", "B")
+    for sets in ([set_of(name, "u", older), newer], [newer, set_of(name, "u", older)]):
+        [(_, content)] = await ask({"file_containing_symbol": "u.A"}, descriptors=sets)
+        assert content.file_descriptor_proto[0] in newer
+
+
+def test_two_unrelated_files_of_one_name_are_refused():
+    with pytest.raises(DescriptorError, match=r"only one declares b\.M"):
+        reflection_services([], descriptors=[set_of("api.proto", "a", "M"), set_of("api.proto", "b", "M")])
+
+
+async def test_an_extension_is_found_by_its_number_and_its_name(ask, proto):
+    note = {"name": "note", "number": 7, "type": "TYPE_STRING", "extendee": ".u.M"}
+    [(_, numbers), *answers] = await ask(
+        {"all_extension_numbers_of_type": "u.M"},
+        {"file_containing_extension": proto.ExtensionRequest("u.M", 7)},
+        {"file_containing_symbol": "more.note"},
+        descriptors=[USERS, set_of("more.proto", "more", extension=[note])],
+    )
+    assert numbers.extension_number == [7]
+    assert [names_of(content) for _, content in answers] == [["more.proto"]] * 2
 
 
 def test_bad_descriptors_are_refused_at_once() -> None:
