@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Hashable, Mapping
-from contextlib import suppress
+from collections.abc import Hashable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from orbit_lite._runtime.host import HAS_SSL, ssl
+from orbit_lite._system import in_forked_child
 from orbit_lite._system.tls import add_missing_roots
 
 __all__ = [
@@ -29,6 +30,8 @@ __all__ = [
 
 #: Most servers whose sessions a client remembers; each takes some KB.
 _SESSIONS = 100
+#: Held while the protocols of a client's context are set or used, see `_offering`.
+_alpn_lock = threading.RLock()
 
 
 class Caller(Protocol):
@@ -130,7 +133,8 @@ class FixedCredentials:
     def _context(self) -> ssl.SSLContext:
         if self._given is None:
             return _default_context(default_trust())
-        self._given.set_alpn_protocols(["h2"])
+        with _alpn_lock:
+            self._given.set_alpn_protocols(["h2"])
         return self._given
 
     def for_server(self) -> ssl.SSLContext:
@@ -187,6 +191,29 @@ def restrict_to_http2(context: ssl.SSLContext) -> None:
     context.options |= getattr(ssl, "OP_NO_RENEGOTIATION", 0)  # not in all builds
     context.set_alpn_protocols(["h2"])
 
+
+@contextmanager
+def _offering(context: ssl.SSLContext, *, is_http1: bool) -> Iterator[None]:
+    """Let the connections that the block creates offer HTTP/1.1 or HTTP/2, whatever other threads do.
+
+    A user's context may serve both kinds of channel. Python can neither copy it, nor set ALPN for one connection.
+    """
+    with _alpn_lock:
+        if is_http1:
+            context.set_alpn_protocols(["http/1.1"])
+        try:
+            yield
+        finally:
+            if is_http1:
+                context.set_alpn_protocols(["h2"])
+
+
+def _renew_lock() -> None:
+    global _alpn_lock  # noqa: PLW0603  # a thread of the parent may hold it
+    _alpn_lock = threading.RLock()
+
+
+in_forked_child(_renew_lock)
 
 if TYPE_CHECKING or HAS_SSL:
     TlsLike = ssl.SSLContext | TlsCredentials

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,10 +16,11 @@ from hpack import Decoder, Encoder
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame, RstStreamFrame, SettingsFrame
 
 from orbit_lite.http2 import Http2Config
-from orbit_lite.rpc import Channel, Server, ServerConfig, TransportConfig
+from orbit_lite.rpc import AsgiServer, Channel, Server, ServerConfig, TransportConfig
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import Stream
+from tests.rpc.web.hosting import hosted
 
 pytestmark = [pytest.mark.pypy, pytest.mark.plain]
 
@@ -188,8 +189,15 @@ class Served:
 
 
 @pytest.fixture
-async def serve() -> AsyncIterator[Callable[..., Awaitable[Served]]]:
+def carrier():
+    """What carries the calls of `serve`. A test with `both_carriers` also runs over plain HTTP."""
+    return "http2"
+
+
+@pytest.fixture
+async def serve(carrier) -> AsyncIterator[Callable[..., Awaitable[Served]]]:
     made: list[Served] = []
+    hosts = AsyncExitStack()
 
     async def make(
         func: Callable[[Any], Awaitable[None]],
@@ -200,9 +208,15 @@ async def serve() -> AsyncIterator[Callable[..., Awaitable[Served]]]:
         **options: Any,
     ) -> Served:
         config_of_server = server_config or ServerConfig(cancel_grace=1.0)
-        server = Server([Service(func, cardinality)], config=config_of_server, **options)
-        await server.start("127.0.0.1", 0)
-        served = Served(server, Channel("127.0.0.1", server.port, config=config), cardinality)
+        if carrier == "web":
+            server = AsgiServer([Service(func, cardinality)], config=config_of_server, **options)
+            host = await hosts.enter_async_context(hosted(server))
+            channel = Channel.from_url(host.url, config=config)
+        else:
+            server = Server([Service(func, cardinality)], config=config_of_server, **options)
+            await server.start("127.0.0.1", 0)
+            channel = Channel("127.0.0.1", server.port, config=config)
+        served = Served(server, channel, cardinality)
         made.append(served)
         return served
 
@@ -212,6 +226,7 @@ async def serve() -> AsyncIterator[Callable[..., Awaitable[Served]]]:
         served.server.close()
         await served.channel.wait_closed()
         await served.server.wait_closed()
+    await hosts.aclose()
 
 
 # ---------------------------------------------------------------- raw frames

@@ -82,6 +82,9 @@ class QueueWatch:
             self._timer, self._tick_at = None, inf
 
     def close(self) -> None:
-        """Cancel the timer that measures the event loop's delay."""
+        """Cancel the timer that measures the event loop's delay. The next call would set it again."""
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
+            self._tick_at = inf
+            self.is_due = True

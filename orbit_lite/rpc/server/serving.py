@@ -42,6 +42,7 @@ from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
+from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import status_of
@@ -433,14 +434,7 @@ class Server:
         """
         served = route.served
         if served is None:
-            stats = self.stats.method(head.path) if self._counts else None
-            served = route.served = ServedMethod(
-                route.method,
-                self.config.max_message_size,
-                max_send_size=self.config.max_send_size,
-                packed=self._packed,
-                stats=stats,
-            )
+            served = route.served = self._prepare(route.method)
         call = self._make_call(stream, served, head, self._cancel_call)
         if self._tracing is not None and self._tracing.serves(head):
             work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
@@ -456,6 +450,15 @@ class Server:
             if self._expiry is None:
                 self._expiry = Expiry(stream.loop, self._calls.values)
             self._expiry.add(call, deadline.at)
+
+    def _prepare(self, method: Method) -> ServedMethod:
+        return ServedMethod(
+            method,
+            self.config.max_message_size,
+            max_send_size=self.config.max_send_size,
+            packed=self._packed,
+            stats=self.stats.method(method.path) if self._counts else None,
+        )
 
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's guards and its handler. Then send the call's status: OK, or the error that was raised."""

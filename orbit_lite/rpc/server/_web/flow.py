@@ -1,0 +1,197 @@
+"""Move the bytes of one served call between ASGI and its stream.
+
+Three tasks take part: the ASGI server's own writes the response, a second reads the request, and a third is the
+handler's. So a call can end, and a client can leave, whatever the others wait for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from orbit_lite.background import create_task
+from orbit_lite.rpc.link._budget import Reply
+from orbit_lite.rpc.link._carrier import WINDOW, Flow, deliver
+from orbit_lite.rpc.link.stream import SLICE, ConnectionEnded, Stream
+from orbit_lite.rpc.link.waiting import Watchers
+from orbit_lite.rpc.server._web.responses import LINGER, Receive, Send, body_event, start_event
+from orbit_lite.rpc.wire._grpc_web import UNBUFFERED
+from orbit_lite.rpc.wire._web_forms import ConnectUnary, Form
+from orbit_lite.rpc.wire.errors import StatusReply
+from orbit_lite.rpc.wire.framing import PREFIX
+from orbit_lite.rpc.wire.headers import trailer_headers
+from orbit_lite.rpc.wire.metadata import Headers
+from orbit_lite.rpc.wire.status import ErrorCode, Status, status_of_reset
+
+
+class ServerFlow(Flow):
+    """Reads the request of one call, and writes its response.
+
+    Args:
+        origin: the request's origin if it is allowed, else None.
+        is_json: whether the call's messages are JSON.
+    """
+
+    def __init__(self, form: Form, origin: str | None, *, is_json: bool) -> None:
+        self.is_json = is_json
+        self._form = form
+        self._origin = origin
+        self._head: Headers = ()
+        self._pieces: list[bytes] = []  # of the response's messages, not written yet
+        self._tail: Headers = ()  # the call has ended once it is set
+        self._missing = 0  # bytes that the response's last message lacks
+        self._reader = Watchers()
+        self._writer = Watchers()
+
+    # ---------------------------------------------------------------- for the stream
+
+    def send_headers(self, entry: object, fields: Headers, *, end: bool = False) -> None:
+        if end:
+            self._tail = fields
+        else:
+            self._head = fields
+        self._writer.wake()
+
+    def send_data(self, entry: object, data: bytes | memoryview, *, end: bool = False, prefix: bytes = b"") -> None:
+        piece = prefix + data
+        if not self._missing:
+            self._missing = PREFIX.size + PREFIX.unpack_from(piece)[1]
+        self._missing -= len(piece)
+        self._pieces.append(piece)
+        self.is_paused = not isinstance(self._form, ConnectUnary)
+        self._writer.wake()
+
+    def reply(self, stream_id: int, head: Headers, data: bytes, tail: Headers) -> bool:
+        if len(data) > SLICE:
+            return False
+        self._head = head
+        self._pieces.append(data)
+        self._tail = tail
+        self._writer.wake()
+        return True
+
+    def took(self, size: int) -> None:
+        self.unread -= size
+        self._reader.wake()
+
+    def reset(self, code: int) -> None:
+        self._end(status_of_reset(code), "the server has reset the call")
+
+    def _end(self, status: Status, text: str) -> None:
+        if not self._tail:
+            self.send_headers(self, trailer_headers(StatusReply(status, text)), end=True)
+
+    # ---------------------------------------------------------------- for the server
+
+    async def serve(self, stream: Stream, accept: Callable[[Stream], None], receive: Receive, send: Send) -> None:
+        """Pass the stream to `accept`, and return when the response is written or the client has left."""
+        reading = create_task(self._read(stream, receive), loop=stream.loop)  # first, so the handler finds its request
+        try:
+            accept(stream)
+            await self._write(stream, send)
+        except OSError:
+            pass  # the client has left, or has stalled
+        finally:
+            if not self._tail or self.is_paused:  # then a task may wait to send
+                stream.fail(ConnectionEnded("the HTTP request has ended"))
+            if not reading.done():
+                reading.cancel()
+                await asyncio.wait([reading])
+        if not reading.cancelled():
+            reading.result()  # middleware may raise in `receive`, and expects to get its error back
+
+    async def _read(self, stream: Stream, receive: Receive) -> None:
+        """Pass the request's body to the stream. Then cancel the call if the client leaves."""
+        counted = 0
+        try:
+            while not stream.receive_ended:
+                event = await receive()
+                if event["type"] != "http.request":
+                    return
+                if counted:
+                    stream.free(counted)
+                self._feed(stream, event.get("body", b""), ends=not event.get("more_body"))
+                counted = stream.hold(self._form.buffered) if self._form.buffered and not self._tail else 0
+                del event
+                await asyncio.sleep(0)  # most handlers end now, which saves watching for the client's end
+                while self.unread > WINDOW and not stream.receive_ended:
+                    await self._reader.wait()
+            while not self._tail and (await receive())["type"] != "http.disconnect":
+                await self._reader.wait()  # middleware that has read the body may repeat it forever
+        finally:
+            if counted:
+                stream.free(counted)
+            if not self._tail:
+                stream.reset(ErrorCode.CANCEL)
+            stream.receive_ended = True
+            self._writer.wake()
+
+    def _feed(self, stream: Stream, data: bytes, *, ends: bool) -> None:
+        try:
+            data = b"" if self._tail else self._form.feed(bytes(data), ends)
+        except ValueError as error:
+            self._end(Status.INTERNAL, f"the request's body cannot be decoded: {error}")
+            stream.reset(ErrorCode.PROTOCOL_ERROR)
+            data = b""
+        deliver(self, stream, data, ends=ends)
+
+    async def _write(self, stream: Stream, send: Send) -> None:
+        needs_status = isinstance(self._form, ConnectUnary)
+        while not self._tail and (needs_status or not self._head):
+            await self._writer.wait()
+        if self._tail and (needs_status or not self._missing):
+            last = await self._write_whole(stream, send)
+        else:
+            last = await self._write_stream(stream, send)
+        if stream.receive_ended:
+            await send(body_event(last, ends=True))
+            return
+        await send(body_event(last, ends=False))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LINGER):
+                while not stream.receive_ended:
+                    await self._writer.wait()
+        await send(body_event(b"", ends=True))
+
+    async def _write_stream(self, stream: Stream, send: Send) -> bytes:
+        """Write the response of a running call, and return the last piece of its body."""
+        await send(start_event(200, self._form.response_fields(self._head) + UNBUFFERED, self._origin))
+        while not self._tail:
+            if self._pieces:
+                await send(body_event(self._form.body(self._pieces.pop(0), ()), ends=False))
+                continue
+            self.is_paused = False
+            self.drains += 1
+            stream.on_progress()
+            await self._writer.wait()
+        # After half a message, the client would read the trailers as its rest.
+        return self._form.body(b"".join(self._pieces), () if self._missing else self._tail)
+
+    async def _write_whole(self, stream: Stream, send: Send) -> bytes:
+        """Write the response of a call that has ended, and return the last piece of its body."""
+        status, fields, body = self._form.whole(self._head, b"".join(self._pieces), self._tail)
+        self._pieces.clear()
+        size = len(body)
+        start = start_event(status, fields, self._origin, size)
+        if size <= SLICE or stream.failure is not None:
+            await send(start)
+            return body
+        # The ASGI server would buffer all of a large body. Here it stays within the budget and `stall_timeout`.
+        backlog = stream.connection.backlog
+        patience = stream.connection.settings.stall_timeout
+        async with asyncio.timeout(patience) as limit:
+            stream.on_failure = lambda: None if limit.expired() else limit.reschedule(0.0)
+            backlog.begin_reply(stream, Reply(None, size, 0))
+            stream.hold(size)
+            try:
+                await send(start)
+                for at in range(0, size, WINDOW):
+                    await send(body_event(body[at : at + WINDOW], ends=False))
+                    backlog.moved += WINDOW
+                    if patience is not None and stream.failure is None:
+                        limit.reschedule(stream.loop.time() + patience)
+            finally:
+                stream.on_failure = None
+                backlog.forget(stream)
+        return b""

@@ -1,0 +1,64 @@
+"""Convert the messages of a served call from JSON and to it. Unknown fields are skipped, as in the binary format."""
+
+from __future__ import annotations
+
+import json
+from importlib import import_module
+from typing import Any
+
+import betterproto
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_lite.codec.json import from_json, to_json
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.rpc.wire.serialization import Coded
+
+_dump = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
+
+
+def as_json(cls: type) -> Coded | None:
+    """Return the JSON codec for a message class of betterproto or google.protobuf, and None for other classes."""
+    if issubclass(cls, betterproto.Message):
+        return Coded(_write, _read, (cls,))
+    if any(base.__module__ == "google.protobuf.message" for base in cls.__mro__):
+        return Coded(_write_google, _read_google, (cls, import_module("google.protobuf.json_format")))
+    return None
+
+
+def _write(message: Any, cls: type) -> bytes:
+    _check_class(message, cls)
+    return _dump(to_json(message)).encode()
+
+
+def _read(data: bytes, cls: type[betterproto.Message]) -> object:
+    try:
+        return from_json(cls, json.loads(data), ignore_unknown=True)
+    except OrbitError as error:
+        raise _invalid(cls, error.message) from None
+    except (ValueError, RecursionError) as error:
+        raise _invalid(cls, str(error)) from None
+
+
+def _write_google(message: Any, cls: Any, json_format: Any) -> bytes:
+    _check_class(message, cls)
+    return _dump(json_format.MessageToDict(message, descriptor_pool=cls.DESCRIPTOR.file.pool)).encode()
+
+
+def _read_google(data: bytes, cls: Any, json_format: Any) -> object:
+    try:
+        value = json.loads(data)
+        if not isinstance(value, dict) and cls.DESCRIPTOR.file.package != "google.protobuf":
+            raise TypeError("expected an object")  # ParseDict would take a text or a list for unknown fields
+        return json_format.ParseDict(value, cls(), ignore_unknown_fields=True, descriptor_pool=cls.DESCRIPTOR.file.pool)
+    except Exception as error:  # noqa: BLE001  # it raises many classes for values that do not fit
+        raise _invalid(cls, str(error)) from None
+
+
+def _check_class(message: object, cls: type) -> None:
+    if not isinstance(message, cls):
+        raise TypeError(f"message must be {cls.__name__}, not {type(message).__name__}")
+
+
+def _invalid(cls: type, problem: str) -> GRPCError:
+    return GRPCError(Status.INVALID_ARGUMENT, f"the request is not the JSON of {cls.__name__}: {quote(problem)}")
