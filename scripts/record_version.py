@@ -11,6 +11,7 @@ shop.tar.xz    collections, indexes, events, runs, queues and schedules: in data
 cluster.tar.xz the same in the dump of a cluster on PostgreSQL alone, with its directory
 jobs.tar.xz    runs of jobs and of Django's tasks, and the shared secret of replicas
 outbox.tar.xz  the table of Django's outbox in SQLite, and the runs of a busy node
+notes.tar.xz   the notes on where a project's runs are
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """
@@ -97,6 +98,12 @@ def record_outbox(code: Path, file: Path) -> None:
         pack(Path(files), file)
 
 
+def record_notes(code: Path, file: Path) -> None:
+    with tempfile.TemporaryDirectory() as files:
+        run(code, Path(files), "writing", "notes")
+        pack(Path(files), file)
+
+
 def main(commit: str = RELEASES[-1]) -> None:
     folder = EARLIER / commit
     folder.mkdir(parents=True)  # a recording is never replaced
@@ -119,6 +126,8 @@ def main(commit: str = RELEASES[-1]) -> None:
             record_jobs(code, folder / "jobs.tar.xz")
         if commit in RELEASES[6:]:
             record_outbox(code, folder / "outbox.tar.xz")
+        if commit in RELEASES[7:]:
+            record_notes(code, folder / "notes.tar.xz")
 
 
 if __name__ == "__main__":

@@ -222,6 +222,23 @@ async def write_outbox() -> None:
     await outbox.begin()
 
 
+async def write_notes() -> None:
+    """Leave `tasks.orbit`, and in `state` the notes on where two projects have their runs. HERE stands for this folder.
+
+    The project `on-disk` has its runs in `tasks.orbit`, and the project `in-database` in PostgreSQL.
+    """
+    from orbit_lite.node import NodeConfig  # noqa: PLC0415
+    from orbit_lite.node.settings._known_folders import remember_project  # noqa: PLC0415  # since 0.7.0
+
+    here, url = Path.cwd(), "postgresql://orbit@db/shop"
+    os.environ["XDG_STATE_HOME"] = str(here / "state")
+    async with OrbitNode(node_id="one", port=0, data_dir="tasks.orbit") as node:
+        remember_project(node.config, "on-disk")
+    remember_project(NodeConfig(state=url, directory=url), "in-database")
+    for note in (here / "state/orbit-lite/nodes").iterdir():
+        note.write_text(note.read_text().replace(str(here), "HERE"))
+
+
 async def write_etcd(url: str) -> None:
     """Leave `etcd.json`: the keys of a cluster with one node."""
     from orbit_lite.etcd import Etcd  # noqa: PLC0415  # as above
