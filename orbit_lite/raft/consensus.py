@@ -131,6 +131,9 @@ class RaftConsensus:
                 is_joining=self._is_joining,
             )
             self._machines.check_end(core.last_index)
+        except asyncio.CancelledError:
+            await thread.close()  # it may still read the store, which the caller closes next
+            raise
         except BaseException:
             thread.shutdown(wait=False)
             raise
@@ -149,7 +152,11 @@ class RaftConsensus:
             metrics=self.metrics,
             state_bytes=self._state_bytes,
         )
-        await self._driver.begin(self._founders)
+        try:
+            await self._driver.begin(self._founders)
+        except (Exception, asyncio.CancelledError):
+            await self.stop()
+            raise
 
     def _store_failed(self, error: BaseException) -> None:
         if self._driver is not None:  # otherwise the store refuses the next write, and the start fails

@@ -184,9 +184,10 @@ class SqliteLogStore:
 
     def load(self) -> Stored:
         """Check and return every entry, and check the snapshot's bytes. Raises StoreCorrupt, StoreFailed."""
-        self._database.check()
-        self._database._move_tail()
-        return contents.load(self.directory, self._database.connection, self._database.state)
+        with self._database.lock:
+            self._database.check()
+            self._database._move_tail()
+            return contents.load(self.directory, self._database.connection, self._database.state)
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, size: int) -> bytes:
         with self._database.lock, reading(self.directory):
