@@ -6,12 +6,14 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 from itertools import count
 from typing import Any
 
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import NodeNotFound, OrbitError
 from orbit_lite.model import LiteKind, NodeId
+from orbit_lite.raft._members.addresses import AddressTable, override_address
 from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped
 from orbit_lite.raft.core.messages import Configuration
@@ -82,11 +84,24 @@ class Peers:
         old = {member.node_id: member.address for member in before.members} if before is not None else {}
         for member in configuration.members:
             if member.address != old.get(member.node_id):
-                self.spawn(self.locate(member.node_id, member.address))
+                self.spawn(self._take_address(member.node_id, member.address))
         if self._asking is not None and self._unlocated() and (self._search is None or self._search.done()):
             self._search = self.spawn(self._search_addresses(self._asking))
 
-    def _unlisted(self) -> dict[NodeId, str]:
+    async def _take_address(self, node_id: NodeId, address: str) -> None:
+        """Pass a member's address from the log to the transport."""
+
+        def is_current() -> bool:
+            member = self.core.configuration.member(node_id)
+            return member is not None and member.address == address
+
+        if address and node_id != self._node_id and isinstance(self.transport, AddressTable):
+            check = partial(self._check_identity, node_id)
+            await override_address(self.transport, node_id, address, check=check, is_current=is_current)
+        else:
+            await self.locate(node_id, address)
+
+    def unlisted(self) -> dict[NodeId, str]:
         """Return the addresses of the other members for which the Raft configuration records no address.
 
         The founders of a cluster usually have none there. The addresses in the result come from the transport. An
@@ -100,7 +115,7 @@ class Peers:
         return {node_id: known.get(node_id, "") for node_id in unlisted if node_id != self._node_id}
 
     def _unlocated(self) -> list[NodeId]:
-        return [node_id for node_id, address in self._unlisted().items() if not address]
+        return [node_id for node_id, address in self.unlisted().items() if not address]
 
     async def _search_addresses(self, transport: AskingTransport) -> None:
         """Keep asking the known nodes for the members' addresses that this node lacks, until it has them all.
@@ -127,7 +142,7 @@ class Peers:
         if (name := str(self._node_id)) in members:
             members[name] = mine
         position = core.term, core.log.durable
-        addresses = {str(node_id): address for node_id, address in self._unlisted().items() if address}
+        addresses = {str(node_id): address for node_id, address in self.unlisted().items() if address}
         founding = core.configuration.founding
         return Introduction(self.cluster_id, name, mine, founding, position, members, self.kinds, addresses=addresses)
 
@@ -307,8 +322,7 @@ class Peers:
         try:
             if self._asking is not None:
                 said = await self._asking.ask_who(node_id)
-                check_peer(said, self.cluster_id, node_id, self.store.peers().get(node_id))
-                check_founding(node_id, said.founding, self.core.configuration.founding)
+                self._check_identity(node_id, said)
                 store = said.store
         except NodeNotFound:
             pass
@@ -316,6 +330,11 @@ class Peers:
             return error
         await self.remember(node_id, store)
         return None
+
+    def _check_identity(self, node_id: NodeId, said: Introduction) -> None:
+        """Raise ClusterMismatch or WipedNode unless the self-description `said` is that of the member `node_id`."""
+        check_peer(said, self.cluster_id, node_id, self.store.peers().get(node_id))
+        check_founding(node_id, said.founding, self.core.configuration.founding)
 
     async def remember(self, node_id: NodeId, store: str) -> None:
         """Save which log store a member has. If two different stores are reported at once, the first is kept.

@@ -1,0 +1,89 @@
+"""Decides where to dial a member for which the Raft log and the program name different addresses.
+
+The log's address counts. But a program may have moved a member only in its own table of addresses, and a cluster whose
+majority has moved has no leader that could change the log. So until the member has answered at the log's address, the
+program's address is dialled whenever the member identifies itself there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from itertools import count
+from typing import Protocol, runtime_checkable
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import NodeId
+from orbit_lite.raft.trust import Introduction
+
+_log = logging.getLogger("orbit_lite.raft")
+
+#: Delays between the rounds in which both addresses are tried.
+_ROUNDS = Backoff(0.2, 5.0)
+
+
+@runtime_checkable
+class AddressTable(Protocol):
+    """A transport that knows which addresses the program has given it, as `GrpcRaftTransport` does."""
+
+    #: The addresses that the program has given, and that the log has not overridden yet.
+    _given: dict[NodeId, str]
+
+    def addresses(self) -> dict[NodeId, str]: ...
+
+    async def update_node_address(self, node_id: NodeId, address: str) -> None: ...
+
+    async def _ask_at(self, node_id: NodeId, address: str) -> Introduction: ...
+
+
+async def override_address(
+    table: AddressTable,
+    node_id: NodeId,
+    logged: str,
+    *,
+    check: Callable[[Introduction], None],
+    is_current: Callable[[], bool],
+) -> None:
+    """Give a transport a member's address from the log, by the rule of this module.
+
+    Args:
+        logged: the member's address in the log.
+        check: raises OrbitError if an answer is not from this member.
+        is_current: returns whether the log still has that address.
+    """
+
+    async def answers_at(address: str) -> bool:
+        try:
+            check(await table._ask_at(node_id, address))
+        except OrbitError:
+            return False
+        return True
+
+    await table.update_node_address(node_id, logged)
+    if _host_and_port(table._given.get(node_id) or logged) == _host_and_port(logged):
+        return
+    given = table._given.pop(node_id)
+    _log.warning(
+        "the log's address of %s, %s, overrides the transport's, %s, once the member answers there. "
+        "If the log's address is outdated, call `move_node` on the leader",
+        node_id,
+        logged,
+        given,
+    )
+    dialled = logged
+    for rounds in count(1):
+        is_settled = await answers_at(logged)
+        chosen = given if not is_settled and await answers_at(given) else logged
+        if not is_current() or table.addresses().get(node_id) != dialled:
+            return  # the log or the program has named another address meanwhile
+        dialled = chosen
+        await table.update_node_address(node_id, dialled)
+        if is_settled:
+            return
+        await asyncio.sleep(_ROUNDS.after(rounds, 0.5))
+
+
+def _host_and_port(address: str) -> str:
+    return address.rpartition("://")[2].rstrip("/")
