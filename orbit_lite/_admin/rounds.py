@@ -15,6 +15,7 @@ from orbit_lite.errors import ConnectError, OrbitError, Status, quote
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.raft import ChangeRefused
 from orbit_lite.raft.core.quorum import is_majority, why_needed
+from orbit_lite.rpc import Unimplemented
 from orbit_lite.security import ClusterFile
 from orbit_lite.security._signing.tools import SIGNING_ADVICE
 from orbit_lite.services import RaftAdminClient, RaftReport
@@ -177,7 +178,9 @@ async def _state(node_id: NodeId, voter: Remote) -> str | None:
     try:
         async with voter.connect() as channel:
             report = await RaftAdminClient(channel).status()
-            status = (await AdminClient(channel).status()).node.status
+            status = NodeStatus.ACTIVE
+            with suppress(Unimplemented):  # a program with its own RaftConsensus is never drained
+                status = (await AdminClient(channel).status()).node.status
     except OrbitError:
         return None
     if report.node_id != node_id:

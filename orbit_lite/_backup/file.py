@@ -124,7 +124,8 @@ def export_snapshot(
 ) -> BackupReport:
     """Write a backup of a Raft store to a file, durably. An existing file of that name is replaced.
 
-    No other thread may use the store meanwhile.
+    For the `SqliteLogStore` of a running `RaftConsensus`, call this in a thread, inside `hold_log`. No other thread may
+    use any other store meanwhile.
 
     Args:
         through: The index of the last log entry to include. The default is the commit index that the store has saved,
@@ -235,7 +236,7 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
         if not isinstance(machine, LargeStateMachine):
             raise ConfigurationError(
                 f"state machine {name!r} has its state in its own file: take the backup from the running node, with "
-                "`orbit-lite raft snapshot --out FILE`"
+                "`orbit-lite raft snapshot --out FILE`, or pass the machine to `export_snapshot` in `machines`"
             )
         if hasattr(machine, "_check_records"):  # a damaged state must show now, not at the restore
             machine._check_records()

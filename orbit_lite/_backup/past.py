@@ -10,14 +10,17 @@ from pathlib import Path
 
 from orbit_lite._backup.file import Backup
 from orbit_lite._backup.machine import RESTORES, RestoresMachine
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry
 from orbit_lite.raft import SessionForgotten, SnapshotMeta, StateMachine
 from orbit_lite.raft.machines import _SESSIONS, _Bytes, _pieces
 from orbit_lite.raft.sessions import Sessions
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
-from orbit_lite.storage._data_dir import raft_directory
+from orbit_lite.storage._data_dir import NAME_FILE, raft_directory
 from orbit_lite.storage._inspection import reading
+from orbit_lite.storage.database import exists
+from orbit_lite.storage.files import as_store_failure
 
 
 class Past:
@@ -72,6 +75,26 @@ class Past:
             StoreFailed: The store cannot be read.
             ConfigurationError: There is no store.
         """
-        with reading(raft_directory(data_dir)) as (stored, parts):
+        with reading(find_store(data_dir)) as (stored, parts):
             covered = 0 if stored.snapshot is None else stored.snapshot.index
             return cls(stored.snapshot, parts, (entry for entry in stored.entries if entry.index > covered))
+
+
+def find_store(folder: Path) -> Path:
+    """Return the folder of the Raft log, if `folder` is a node's `data_dir` or was given to `SqliteLogStore.open`."""
+    with as_store_failure(folder):
+        return folder if not exists(raft_directory(folder)) and exists(folder) else raft_directory(folder)
+
+
+def whole_store(data_dir: Path) -> Path:
+    """Return the folder of the Raft log, as `find_store` does, for a command that needs all of a member's data.
+
+    Raises ConfigurationError if `data_dir` is only the log of an `OrbitNode`, whose records and keys lie beside it.
+    """
+    store = find_store(data_dir)
+    if store == data_dir:
+        parent = store.absolute().parent
+        is_in_data_dir = raft_directory(parent) == store.absolute() and (parent / NAME_FILE).exists()
+        if is_in_data_dir or Past.of_node(store).is_of_nodes:
+            raise ConfigurationError(f"{store} has only the log of a node: name the node's data folder, as in {parent}")
+    return store

@@ -23,7 +23,7 @@ from orbit_lite._backup.keys import Keys, KeySources, with_keys
 from orbit_lite._backup.machine import RESTORES, restored
 from orbit_lite._backup.moments import Moment
 from orbit_lite._backup.passage import read_pipe
-from orbit_lite._backup.past import Past
+from orbit_lite._backup.past import Past, find_store, whole_store
 from orbit_lite._files import as_io_error
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.sqlite.opening import UNFINISHED, discard_unfinished
@@ -37,7 +37,7 @@ from orbit_lite.security.cluster_file import AUTHORITY_FILE
 from orbit_lite.security.record import SecurityRecord, _Bar, _BarName, _Refound, encode
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage import RecoveryReport, describe
-from orbit_lite.storage._data_dir import CLUSTER_FILE, NAME_FILE, KeptName, keep_name, raft_directory
+from orbit_lite.storage._data_dir import CLUSTER_FILE, NAME_FILE, KeptName, keep_name
 from orbit_lite.storage.database import exists
 from orbit_lite.storage.files import as_store_failure
 from orbit_lite.storage.recovery import recover_store
@@ -54,6 +54,7 @@ class Beginning:
         has_other_keys: Whether that key belongs to a CA that the restored log does not mention.
         is_paused: Whether scheduled calls and workflow runs are paused at the start.
         revoked: The names of the clients and operators that have a revoked certificate.
+        is_of_nodes: Whether the log has entries of an `OrbitNode`.
     """
 
     configuration: Configuration
@@ -65,6 +66,7 @@ class Beginning:
     is_paused: bool
     revoked: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    is_of_nodes: bool = True
 
 
 class Destination:
@@ -78,7 +80,7 @@ class Destination:
 
     def __init__(self, data_dir: Path) -> None:
         self.data_dir = data_dir
-        self.store = raft_directory(data_dir)
+        self.store = find_store(data_dir)
         self.store_id = uuid4().bytes
         if exists(self.store):
             raise ConfigurationError(
@@ -218,7 +220,7 @@ def recover(
     `confirm` is first called with the report of a dry run. If it returns False, nothing is changed. This raises the
     same errors as `recover_unsafe`.
     """
-    store = raft_directory(data_dir)
+    store = whole_store(data_dir)
     found = describe(store)
     former = found.configuration
     if former is not None and former.member(node_id) is None:
@@ -237,7 +239,8 @@ def recover(
     report = recover_store(store, beginning.configuration, beginning.commands, dry_run=True)
     if confirm(report):
         report = recover_store(store, beginning.configuration, beginning.commands, dry_run=False)
-        beginning.origin.write(data_dir)
+        if store != data_dir:
+            beginning.origin.write(data_dir)
     return report, replace(beginning, warnings=tuple(_about_certificates(beginning, "the last entry of this store")))
 
 
@@ -307,6 +310,7 @@ def _plan(
         has_other_keys=keys is not None and keys.authority.digest not in record.authorities,
         is_paused=is_paused,
         revoked=tuple(sorted({Identity.parse(issued.uri).name for issued in revoked.values()})),
+        is_of_nodes=past.is_of_nodes,
     )
 
 

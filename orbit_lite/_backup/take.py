@@ -26,7 +26,7 @@ from orbit_lite._backup.file import (
 )
 from orbit_lite._backup.keys import Keys
 from orbit_lite._backup.passage import Passage
-from orbit_lite._backup.past import Past
+from orbit_lite._backup.past import Past, whole_store
 from orbit_lite._backup.verify import Checked
 from orbit_lite._files import as_io_error, free_bytes, replacing
 from orbit_lite._store.folder import check_data_dir
@@ -47,7 +47,7 @@ from orbit_lite.security.tokens import fingerprint
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
 from orbit_lite.storage import BackupReport, SqliteLogStore, describe
-from orbit_lite.storage._data_dir import CLUSTER_FILE, raft_directory
+from orbit_lite.storage._data_dir import CLUSTER_FILE
 from orbit_proto.orbit import lite
 
 #: Seconds in which a node must have checked its state, before it sends anything; and for the whole transfer.
@@ -180,12 +180,14 @@ def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: b
     Args:
         everything: Whether to include Raft log entries that may be uncommitted.
     """
-    before = describe(raft_directory(data_dir))
-    check_data_dir(data_dir, is_joining=False)
+    log = whole_store(data_dir)
+    before = describe(log)
+    if log != data_dir:
+        check_data_dir(data_dir, is_joining=False)
     if before.configuration is not None and len(before.configuration.members) == 1:
         everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
     passage = Passage(out.write)
-    with SqliteLogStore.open(raft_directory(data_dir), create=False) as store, ExitStack() as stack:
+    with SqliteLogStore.open(log, create=False) as store, ExitStack() as stack:
         machines = {}
         if (folder := data_dir / ACTORS).is_dir():  # the node has records of actors
             machines[ACTORS] = stack.enter_context(closing(RecordsMachine(folder, owner=store.store_id)))

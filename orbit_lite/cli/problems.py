@@ -61,6 +61,11 @@ _WRONG_PATHS = {errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EACCES, errno.E
 
 #: Methods that only nodes with Raft serve.
 _RAFT_METHODS = "/orbit.lite.Raft"
+_RAFT_HINT = (
+    "a node needs raft.enabled; --endpoint names another server. A program with its own RaftConsensus serves "
+    "`RaftAdminService(consensus)` for these commands, or calls its `status`, `transfer_leadership`, `add_node`, "
+    "`promote`, `remove_node` or `take_snapshot`"
+)
 #: Methods for saved data. Their plain ClusterErrors say what to do, and are not about a cluster's setup.
 _DATA_METHODS = ("/orbit.lite.Data/", "/orbit.lite.Repair/", "/orbit.lite.Runs/", "/orbit.lite.NodeAdmin/ChangeCall")
 #: For an actor that is not found: listings show the number 7 and the text "7" alike.
@@ -74,7 +79,7 @@ def _hint(error: OrbitError) -> str:
     if getattr(error, "leader", error) is None:
         return "no node leads; `orbit-lite health` says why"
     if isinstance(error, ConfigurationError) and "there is no store" in error.message:
-        return "--data-dir must be the node's server.data_dir; the store is in its folder raft"
+        return "--data-dir must be a node's server.data_dir, or the folder of a SqliteLogStore"
     if isinstance(cause := error.__cause__, OSError) and cause.errno in _WRONG_PATHS:
         return ""
     if isinstance(error, InvocationFailed):
@@ -137,8 +142,8 @@ class Problem:
         """
         message = str(error)
         if error.code is Status.UNIMPLEMENTED and (error.method or "").startswith(_RAFT_METHODS):
-            message = f"the node takes no part in consensus (peer {error.peer})"
-            hint = "raft.enabled in its configuration turns that on; --endpoint names another node"
+            message = f"the server does not offer this operation on Raft (peer {error.peer})"
+            hint = _RAFT_HINT
         elif error.code is Status.UNIMPLEMENTED and (error.method or "").startswith("/orbit.lite.Enrolment/"):
             message = f"the node's cluster has no certificates (peer {error.peer})"
             hint = "`orbit-lite serve --new-cluster` founds one that has; --endpoint names another node"

@@ -50,6 +50,7 @@ nav:
       - Serve Orbit-RS's actor stream: grpc/connection-service.md
       - Run three Raft nodes: grpc/three-raft-nodes.md
       - Write a state machine: grpc/state-machines.md
+      - Operate Raft without a node: grpc/operate-raft.md
       - Property-test your converters: grpc/test-converters.md
       - The etcd client: grpc/etcd-client.md
       - PyPy and restricted hosts: grpc/hosts.md

@@ -92,5 +92,5 @@ def test_a_hint_names_files_and_has_no_links() -> None:
 
 def test_a_node_without_raft_is_distinguished_from_a_server_without_the_method() -> None:
     error = Unimplemented("unknown method", peer="http://x:1", method="/orbit.lite.RaftAdmin/GetRaftStatus")
-    assert Problem.of(error).message == "the node takes no part in consensus (peer http://x:1)"
+    assert Problem.of(error).message == "the server does not offer this operation on Raft (peer http://x:1)"
     assert "raft.enabled" in Problem.of(error).hint

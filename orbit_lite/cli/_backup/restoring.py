@@ -195,6 +195,12 @@ def restore_node(
 def print_next(beginning: Beginning, data_dir: Path, node_id: NodeId) -> None:
     """Print the command that starts the restored or recovered cluster, and any warnings."""
     configuration = beginning.configuration
+    if not beginning.is_of_nodes:
+        store = store_of(data_dir)
+        print(f"\nA program with its own RaftConsensus goes on with store=SqliteLogStore.open({str(store)!r})")
+        print(f"and cluster_id={configuration.cluster_id!r}. Further members need join=True and `add_node`.")
+        if store == data_dir:
+            return
     name = Identity.of_node(configuration.cluster_id, node_id).name
     words = ["orbit-lite", "serve", "--node-id", name, "--data-dir", str(data_dir)]
     renamed = ["--cluster-id", configuration.cluster_id] if configuration.cluster_id != "default" else []

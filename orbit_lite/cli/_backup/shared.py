@@ -75,9 +75,9 @@ def read_passphrase(file: Path) -> str:
 
 
 def store_of(data_dir: Path) -> Path:
-    from orbit_lite.node.settings.node_config import raft_directory
+    from orbit_lite._backup.past import find_store
 
-    return raft_directory(data_dir)
+    return find_store(data_dir)
 
 
 def span(indices: range) -> Json:

@@ -38,7 +38,7 @@ _data_dir = click.option(
     envvar="ORBIT_DATA_DIR",
     show_envvar=True,
     metavar="DIR",
-    help="The node's server.data_dir. The node must not be running.",
+    help="A node's server.data_dir, or the folder of a SqliteLogStore. It must not be in use.",
 )
 
 

@@ -36,7 +36,10 @@ if TYPE_CHECKING:
 DEFAULT_KEEP = "7d"
 #: The shortest --keep, in seconds. A full backup is taken twice in that time, which must not keep the cluster busy.
 _LEAST_KEEP = 10.0
-_NO_LOG = "with --state, back up the database; without that and without --data-dir, the state is only in memory"
+_NO_LOG = (
+    "with --state, back up the database; without that and without --data-dir, the state is only in memory. A program "
+    "with its own RaftConsensus calls `orbit_lite.storage.export_snapshot`"
+)
 _NO_KEYS = (
     "the backup has no keys: if all voters are lost, every client needs a new cluster file. `orbit-lite backup` "
     "includes them with --passphrase-file or --keys"

@@ -23,6 +23,8 @@ __all__ = ["RaftAdminClient", "RaftAdminService", "RaftMemberReport", "RaftRepor
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_NOT_A_NODE = "only an OrbitNode rewrites its files"
+
 
 @dataclass(frozen=True, slots=True)
 class RaftMemberReport:
@@ -146,7 +148,8 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         consensus = self._consensus
         status = consensus.status()
         followers = {follower.node_id: follower for follower in status.followers}
-        members, addresses = [], self._addresses()
+        members = []
+        addresses = {**consensus._begun.peers.unlisted(), **self._addresses()}
         for member in status.configuration.members:
             address = member.address or addresses.get(member.node_id, "")
             answer = lite.RaftMember(node_id=str(member.node_id), address=address, voter=member.voter)
@@ -202,7 +205,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         return lite.RemoveNodeResponse()
 
     async def take_snapshot(self, take_snapshot_request: lite.TakeSnapshotRequest) -> lite.TakeSnapshotResponse:
-        problem = None if self._erase is None else await self._as_leader(self._erase)
+        problem = _NOT_A_NODE if self._erase is None else await self._as_leader(self._erase)
         meta = await self._as_leader(self._consensus.take_snapshot)
         return lite.TakeSnapshotResponse(meta.index if meta else 0, meta.size if meta else 0, problem)
 
@@ -226,6 +229,13 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
             if error.leader is None:
                 raise
             raise NotLeader(f"the node does not lead; {error.leader} does", leader=error.leader) from error
+
+
+class _StatusService(RaftAdminService):
+    """Serves only the status of a node's consensus. Its callers can change nothing."""
+
+    def __mapping__(self) -> dict[str, Any]:
+        return {path: handler for path, handler in super().__mapping__().items() if path.endswith("/GetRaftStatus")}
 
 
 class RaftAdminClient:

@@ -26,6 +26,7 @@ from orbit_lite.rpc.server._on_grpclib import for_both_servers
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.services.callers import check_name, check_voter
 from orbit_lite.services.raft._streams import APPEND, SUBMIT, Reply, Sender, load_append, load_proposal
+from orbit_lite.services.raft.admin import _StatusService
 from orbit_lite.services.raft.links import IDENTIFY, MAX_RAFT_MESSAGE
 from orbit_lite.services.streaming import ClosingService
 from orbit_lite.telemetry.tracing import untraced
@@ -324,7 +325,8 @@ async def start_raft_server(
 
     Args:
         address: `host:port`. The port 0 chooses a free port.
-        services: further services to serve on the same port.
+        services: further services to serve on the same port. The server answers `orbit-lite raft status`. With a
+            `RaftAdminService`, it also takes the commands that change the cluster.
         ssl: as for `Server.start`. Give the transports a `pool` with TLS, too.
     """
     host, colon, port = address.rpartition(":")
@@ -333,6 +335,8 @@ async def start_raft_server(
             raise ParseError(f"{address!r}: expected host:port")
     except (ValueError, ParseError) as error:
         raise ConfigurationError(f"address={address!r}: must be host:port") from error
+    if not any(isinstance(service, lite.RaftAdminBase) for service in services):
+        services = [*services, _StatusService(consensus)]
     server = Server(
         [*raft_services(consensus, require_identity=require_identity), *services],
         config=ServerConfig(max_message_size=MAX_RAFT_MESSAGE),

@@ -216,7 +216,7 @@ def test_an_endpoint_where_nobody_listens_is_told(orbit: Orbit, verb: list[str])
 def test_a_node_without_consensus_has_none_to_show(orbit: Orbit, node: dict[str, Any]) -> None:
     told = orbit("raft", "status", "-e", node["url"])
     assert told.status == 1
-    assert "takes no part in consensus" in told.err
+    assert "a node needs raft.enabled" in told.err
 
 
 @pytest.mark.parametrize(
