@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
+from math import inf
 
 from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
 from orbit_lite.http2.fields import HeaderBlock
@@ -269,8 +270,16 @@ def request_headers(
 
     Raises MetadataError for invalid metadata, and ValueError if `timeout` is zero or less.
     """
-    text = None if timeout is None else encode_timeout(timeout)
+    text = None if timeout is None or _is_unlimited(path, timeout) else encode_timeout(timeout)
     return _request_head(path, scheme, authority, text, user_agent) + as_metadata(metadata).encode()
+
+
+def _is_unlimited(path: str, timeout: float) -> bool:
+    """Return whether a request with this timeout has no grpc-timeout.
+
+    A node gives a call without that header its default time limit. So a node's methods get the longest timeout instead.
+    """
+    return timeout == inf and not path.startswith("/orbit.lite.")
 
 
 @lru_cache(_HEADS)  # channels to one server share the object, and with it the results kept for it
@@ -321,9 +330,12 @@ class RequestHeads:
         if timeout is None:
             head = self._head(path, None)
         elif timeout <= low or timeout > high:
-            text, low, high = round_timeout(timeout)
-            head = self._head(path, text)
-            self._recent[path] = low, high, head
+            if _is_unlimited(path, timeout):
+                head = self._head(path, None)
+            else:
+                text, low, high = round_timeout(timeout)
+                head = self._head(path, text)
+                self._recent[path] = low, high, head
         if metadata is NOTHING:
             return head
         last_head, last_metadata, whole = self._last

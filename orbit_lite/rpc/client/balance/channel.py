@@ -114,9 +114,7 @@ class BalancedChannel:
         def attempt(channel: PooledChannel) -> Coroutine[Any, Any, R]:
             left = course.timeout
             method = channel.target.method(name, type(request), reply_type)
-            return channel.ask(
-                method, request, channel.target.request_timeout if left is None else left, course.numbered(sent)
-            )
+            return channel.ask(method, request, inf if left is None else left, course.numbered(sent))
 
         return course.unary(attempt)
 
