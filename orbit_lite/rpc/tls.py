@@ -48,8 +48,8 @@ class Caller(Protocol):
 class Sessions(threading.local):
     """A client's cache of TLS sessions, one for each server. Resuming a session is faster than a full handshake.
 
-    A session is valid only with the context that it began with, and so with the same certificates. Each thread has its
-    own cache, because OpenSSL does not let two threads use one connection's state.
+    A resumed session verifies nothing. So it serves only the address, the host name and the context that it began with.
+    Each thread has its own cache, because OpenSSL does not let two threads use one connection's state.
     """
 
     def __init__(self) -> None:
@@ -81,6 +81,24 @@ class Sessions(threading.local):
             if len(self._last) >= _SESSIONS:
                 del self._last[next(iter(self._last))]
             self._last[url] = tls, None
+
+
+class _ServerCertificate(dict[str, Any]):
+    """A server's certificate as `getpeercert` returns it, with the `host` that the client has asked for."""
+
+    def __init__(self, certificate: Mapping[str, Any], host: str) -> None:
+        super().__init__(certificate)
+        self.host = host
+
+
+class _KnowsClients:
+    """A base for TLS credentials that must know whether a client depends on them."""
+
+    _has_clients = False
+
+    def _note_client(self) -> None:
+        """Record that a client has got these credentials, although it may dial much later."""
+        self._has_clients = True
 
 
 class TlsCredentials(Protocol):

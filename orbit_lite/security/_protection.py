@@ -101,7 +101,7 @@ class Protection:
             is_revoked=certificates.record.is_revoked,
             require_client_certificate=False,  # the guard checks each call: some need no identity, or have a token
         )
-        self.credentials._has_clients = True  # nodes call each other
+        self.credentials._is_for_node = True
         self.credentials._is_barred = certificates.record._is_barred
         self.credentials.local_name = certificates.hosts[0]
         if security.tokens is not None and authenticate is None:

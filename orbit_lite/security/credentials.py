@@ -5,7 +5,8 @@ test fails, the old pair stays in use and the log says why. Open connections kee
 that only a server can use may also come from one of the system's CAs, which are never trusted for peers.
 
 If our certificate has an identity (`orbit://…`), we accept any node of the same cluster as a server, at any address.
-Otherwise it comes from the user's own CA: we verify servers by host name, and look up identities in a table.
+Otherwise it comes from the user's own CA: we verify servers by host name, and look up identities in a table. A client
+without a certificate does both: a server with an identity must be a node, and any other must have the host name.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ from orbit_lite._system.shell import shell_word
 from orbit_lite._system.tls import add_missing_roots
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
-from orbit_lite.rpc.tls import Sessions, restrict_to_http2
+from orbit_lite.rpc.tls import Sessions, _KnowsClients, _ServerCertificate, restrict_to_http2
+from orbit_lite.security._host_names import common_names, is_for_host
 from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.authority import _RESTORED
 from orbit_lite.security.cluster_file import check_pem
@@ -40,6 +42,8 @@ INTERVAL: Final = 5.0
 _SOON: Final = 30 * 86_400.0
 #: OpenSSL's X509_V_ERR_INVALID_PURPOSE: the certificate is not for this side of a connection.
 _INVALID_PURPOSE: Final = 26
+#: OpenSSL's X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT: the chain ends at an intermediate CA in `roots`.
+_ENDS_AT_INTERMEDIATE: Final = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +51,8 @@ class CredentialFiles:
     """The paths of the PEM files for TLS, which may all be the same file.
 
     Attributes:
-        roots: the trusted CAs. A client that presents a token has only this file.
+        roots: the trusted CAs. They may be intermediate CAs if the file has nothing but CAs. A client that presents no
+            certificate has only this file.
         certificate: the certificate, with its chain to the CA.
         key: the certificate's key, without a password.
     """
@@ -81,7 +86,7 @@ class _Loaded:
     unfit_for_clients: str = ""
 
 
-class ClusterCredentials:
+class ClusterCredentials(_KnowsClients):
     """Credentials for mutual TLS, for a server or a client. Their files may be replaced while the program runs.
 
     The files need not exist before the first connection.
@@ -116,8 +121,8 @@ class ClusterCredentials:
         self._is_revoked = is_revoked
         self._require_client_certificate = require_client_certificate
         self._loaded: _Loaded | None = None
-        #: Whether clients use these credentials. Then a new certificate that is only for servers is refused.
-        self._has_clients = False
+        #: Whether a node uses these credentials. It calls other nodes, and trusts only chains that end at a root CA.
+        self._is_for_node = False
         self._complaint = ""
         #: Returns whether a certificate that the cluster has no record of is revoked, by serial number and identity.
         self._is_barred: Callable[[str, Identity], bool] = lambda _, __: False
@@ -138,7 +143,7 @@ class ClusterCredentials:
         loaded = self._now()
         if loaded.unfit_for_clients:
             raise self._unusable(loaded.unfit_for_clients)
-        self._has_clients = True
+        self._note_client()
         return loaded.client
 
     @property
@@ -182,13 +187,13 @@ class ClusterCredentials:
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Identity | None:
         """Return a peer's identity from its verified certificate; None if it has none that is valid here.
 
-        Raises AuthenticationError for a server that is not a node of the cluster, and for a client that
-        `require_client_certificate` refuses.
+        Raises AuthenticationError for a server that is neither a node of the cluster nor verified by its host name,
+        and for a client that `require_client_certificate` refuses.
         """
         try:
             identity = self._identity_of(certificate)
-            if is_server and self._is_of_cluster and (identity is None or Role.NODE not in identity.roles):
-                raise AuthenticationError(f"the server is no node of cluster {self._cluster!r}")
+            if is_server and self._is_of_cluster:
+                self._check_server(certificate, identity)
         except AuthenticationError as error:
             if is_server or self._require_client_certificate:
                 raise
@@ -196,9 +201,17 @@ class ClusterCredentials:
             return None
         return identity
 
+    def _check_server(self, certificate: Mapping[str, Any] | None, identity: Identity | None) -> None:
+        """Raise AuthenticationError unless we may call a server whose host name the handshake has not verified."""
+        if identity is None and self.identity is None and isinstance(certificate, _ServerCertificate):
+            if not is_for_host(certificate, certificate.host):
+                raise AuthenticationError(f"host name mismatch, the certificate is not valid for {certificate.host!r}")
+        elif identity is None or Role.NODE not in identity.roles:
+            raise AuthenticationError(f"the server is no node of cluster {self._cluster!r}")
+
     @property
     def _is_of_cluster(self) -> bool:
-        """Whether a client verifies a server by the orbit-lite identity in its certificate, not by its host name."""
+        """Whether a client accepts nodes at any address, so that its handshakes do not verify the host name."""
         return not self._now().client.check_hostname
 
     def _identity_of(self, certificate: Mapping[str, Any] | None) -> Identity | None:
@@ -239,11 +252,11 @@ class ClusterCredentials:
         """
         if self._is_of_cluster or self._cluster is None:
             return None
-        names = [name for _, name in certificate.get("subjectAltName", ())]
+        names = [name for kind, name in certificate.get("subjectAltName", ()) if kind != "DirName"]  # that is no text
         for name in names:
             if (found := self._identities.get(name)) is not None:
                 return found
-        names += [value for part in certificate["subject"] for key, value in part if key == "commonName"]
+        names += common_names(certificate)
         return Identity(self._cluster, names[0], frozenset({Role.CLIENT})) if names and names[0] else None
 
     # ------------------------------------------------------------ files
@@ -254,10 +267,13 @@ class ClusterCredentials:
         Raises ConfigurationError if they are missing or do not work together. Then nothing changes.
         """
         try:
-            loaded = _load(self.files, require_client_certificate=self._require_client_certificate)
+            loaded = _load(
+                self.files, require_client_certificate=self._require_client_certificate, is_for_node=self._is_for_node
+            )
         except (OSError, OrbitError, ValueError) as error:  # ssl.SSLError is an OSError
             raise self._unusable(error.message if isinstance(error, OrbitError) else _reason(error)) from None
-        if loaded.unfit_for_clients and self._has_clients:
+        serves_clients = self._has_clients and self._loaded is not None and not self._loaded.unfit_for_clients
+        if loaded.unfit_for_clients and (serves_clients or self._is_for_node):
             raise self._unusable(loaded.unfit_for_clients)
         self._loaded = loaded
         if self._cluster is None and loaded.identity is not None:
@@ -317,13 +333,18 @@ def _founding_in(certificate: Mapping[str, Any]) -> str:
     After a cluster was restored from a backup, its nodes' certificates have the id of that restore in their common
     name.
     """
-    names = (value for part in certificate.get("subject", ()) for key, value in part if key == "commonName")
+    names = common_names(certificate)
     return next((name.removeprefix(_RESTORED) for name in names if name.startswith(_RESTORED)), "")
 
 
 def _reason(error: Exception) -> str:
     """Return a description of why a key or certificate file failed to load. It never quotes the file's content."""
     if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code == _ENDS_AT_INTERMEDIATE:
+            return (
+                f"{error.verify_message}: its chain ends at an intermediate CA, which is not enough for a node, "
+                "or if `roots` has other certificates than CAs"
+            )
         return error.verify_message
     if isinstance(error, ssl.SSLError):
         if error.reason == "KEY_VALUES_MISMATCH":
@@ -332,12 +353,15 @@ def _reason(error: Exception) -> str:
     return (error.strerror if isinstance(error, OSError) else None) or type(error).__name__
 
 
-def _load(files: CredentialFiles, *, require_client_certificate: bool) -> _Loaded:
+def _load(files: CredentialFiles, *, require_client_certificate: bool, is_for_node: bool) -> _Loaded:
     signature = files.signature()  # first, so that a change during loading is noticed
     certificate, key = files.certificate, files.key
     for path in filter(None, dict.fromkeys((certificate, key, files.roots))):
         check_pem(path)
     server, client = _context(files, ssl.PROTOCOL_TLS_SERVER), _context(files, ssl.PROTOCOL_TLS_CLIENT)
+    if not is_for_node and files.roots != certificate:
+        _trust_intermediates(server)
+        _trust_intermediates(client)
     server.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
     server.num_tickets = 1  # each takes as long as a signature
     if certificate is None or key is None:
@@ -351,6 +375,16 @@ def _load(files: CredentialFiles, *, require_client_certificate: bool) -> _Loade
     client.check_hostname = identity is None
     began, expires = (ssl.cert_time_to_seconds(shown[name]) for name in ("notBefore", "notAfter"))
     return _Loaded(server, client, identity, began, expires, signature, _founding_in(shown), unfit_for_clients)
+
+
+def _trust_intermediates(context: ssl.SSLContext) -> None:
+    """Let a chain end at any CA that the context has loaded, unless it has also loaded a certificate that is no CA.
+
+    A file with such a certificate, as a cluster file, has that certificate's chain. Nobody has chosen to trust those.
+    """
+    counts = context.cert_store_stats()
+    if counts["x509"] == counts["x509_ca"]:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
 def _hosts_in(path: Path) -> list[str]:
@@ -387,11 +421,12 @@ def _try_both_sides(files: CredentialFiles, server: ssl.SSLContext) -> tuple[dic
         return _try_as_client(files, server), ""
     except ssl.SSLCertVerificationError as for_clients:
         try:
-            return _try_as_server(files), _reason(for_clients)
-        except ssl.SSLCertVerificationError:
-            if for_clients.verify_code == _INVALID_PURPOSE:  # it is meant for servers, so their reason says more
-                raise
-            raise for_clients from None
+            shown = _try_as_server(files, server.verify_flags)
+        except ssl.SSLCertVerificationError as for_servers:
+            if for_servers.verify_code == _INVALID_PURPOSE:  # it is meant for clients
+                raise for_clients from None
+            raise  # this test knows more CAs, so an unknown issuer does not hide the cause
+        return shown, f"only a server can use it, so get another for the client: {_reason(for_clients)}"
 
 
 def _try_as_client(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, Any]:
@@ -406,7 +441,7 @@ def _try_as_client(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, 
     return _peer_certificate(server_end)
 
 
-def _try_as_server(files: CredentialFiles) -> dict[str, Any]:
+def _try_as_server(files: CredentialFiles, verify_flags: ssl.VerifyFlags) -> dict[str, Any]:
     """Test the certificate in `files` as a server's certificate, in a TLS handshake in memory.
 
     The client's side of the test trusts the system's CAs as well as the CAs in `files`. Return the certificate as the
@@ -414,6 +449,7 @@ def _try_as_server(files: CredentialFiles) -> dict[str, Any]:
     """
     client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
+    client.verify_flags = verify_flags
     client.load_default_certs()
     add_missing_roots(client)
     client_end, _ = _shake_hands(client, _context(files, ssl.PROTOCOL_TLS_SERVER))

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from orbit_lite.rpc.client._proxy import Proxy, proxy_of
 from orbit_lite.rpc.endpoint import Endpoint
-from orbit_lite.rpc.tls import TlsLike, tls_credentials
+from orbit_lite.rpc.tls import TlsLike, _KnowsClients, tls_credentials
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 
 __all__ = ["Credentials"]
@@ -38,6 +38,8 @@ class Credentials:
     ) -> None:
         self.metadata = as_metadata(metadata)
         self.tls = tls_credentials(ssl)
+        if isinstance(self.tls, _KnowsClients):
+            self.tls._note_client()
         self._is_given = ssl is not None
         self._warned: set[Endpoint] = set()
         self.proxy = proxy

@@ -9,7 +9,7 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite import OrbitNode
 from orbit_lite.errors import ConfigurationError, ConnectError
-from orbit_lite.rpc import Cardinality, Channel, Server
+from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Server
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 from tests.rpc.conftest import PATH, Service
@@ -120,16 +120,25 @@ async def test_a_public_authority_vouches_for_the_server_but_for_no_client(
         await ask(credentials, context(for_servers.roots, public.issue()))
 
 
-@pytest.mark.parametrize("has_called", [True, False])
-def test_a_renewal_does_not_take_the_certificate_from_a_client(authority, for_servers, tmp_path, has_called):
+@pytest.mark.parametrize("client", [None, Channel, ConnectionPool, lambda ssl: ssl.for_client()])
+def test_a_renewal_does_not_take_the_certificate_from_a_client(authority, for_servers, tmp_path, client):
     roots = tmp_path / "roots.pem"
     roots.write_bytes(for_servers.roots.read_bytes() + authority.roots.read_bytes())
     issued = authority.issue(into=tmp_path)
     credentials = ClusterCredentials(files(issued, roots), "shop")
-    credentials.for_client() if has_called else credentials.for_server()
+    credentials.load()
+    if client is not None:
+        client(ssl=credentials)
     shutil.copy(for_servers.certificate, issued.certificate)
     shutil.copy(for_servers.key, issued.key)
-    assert credentials.refresh() is not has_called
+    assert credentials.refresh() is (client is None)
+
+
+async def test_a_certificate_for_servers_serves_beside_a_pool_that_never_calls(for_servers):
+    credentials = ClusterCredentials(for_servers, "shop", require_client_certificate=False)
+    async with ConnectionPool(ssl=credentials):
+        assert await ask(credentials, context(for_servers.roots)) == "nobody"
+        credentials.load()  # as for a renewal
 
 
 async def test_a_node_refuses_a_certificate_for_servers_since_it_calls_other_nodes(for_servers):

@@ -1,0 +1,188 @@
+"""`ClusterCredentials` with the certificates of an ordinary PKI, and without a node."""
+
+import shutil
+import ssl
+import subprocess
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from orbit_lite import ConfigurationError, ConnectError, OrbitNode
+from orbit_lite.rpc import Channel, ConnectionPool, Server
+from orbit_lite.rpc.tls import FixedCredentials, client_context
+from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security.security_config import SecurityConfig
+from tests.rpc.server.test_mutual_tls import ask, context, files
+
+pytestmark = pytest.mark.pypy
+
+
+@pytest.fixture(scope="module")
+def issue(tmp_path_factory):
+    """Return a function that issues a certificate from `company`, or from its intermediate CAs `team` and `others`."""
+    if shutil.which("openssl") is None:
+        pytest.skip("openssl is not installed")
+    folder = tmp_path_factory.mktemp("pki")
+    (folder / "config").write_text("[req]\ndistinguished_name=office\n[office]\nCN=office\n")
+
+    def make(name, names="", *, by="team", is_ca=False):
+        command = (
+            f"openssl req -config config -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}"
+        )
+        command += f" -keyout {name}.key -out {name}.crt -addext basicConstraints=CA:{str(is_ca).upper()}"
+        command += f" -CA {by}.crt -CAkey {by}.key" if by else ""
+        if names:
+            (folder / "names").write_text(f"{(folder / 'config').read_text()}[names]\nsubjectAltName={names}\n")
+            command = command.replace("-config config", "-config names -extensions names")
+        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+        certificate = folder / f"{name}.crt"
+        roots = folder / f"{by}.crt"
+        if not is_ca:
+            certificate.write_text(certificate.read_text() + roots.read_text())
+        return CredentialFiles(certificate=certificate, key=folder / f"{name}.key", roots=roots)
+
+    try:
+        for name, by in ("company", ""), ("team", "company"), ("others", "company"):
+            make(name, by=by, is_ca=True)
+    except subprocess.CalledProcessError:
+        pytest.skip("openssl is older than 3.0")
+    return make
+
+
+@asynccontextmanager
+async def serving(own):
+    async with Server([]) as server:
+        await server.start("127.0.0.1", 0, ssl=ClusterCredentials(own, "shop", require_client_certificate=False))
+        yield server.port
+
+
+async def refusal(port, credentials, host):
+    """Return why a client refuses the server as `host`, or ""."""
+    async with Channel("127.0.0.1", port, ssl=credentials, server_hostname=host) as channel:
+        try:
+            await channel.connect()
+        except ConnectError as error:
+            return error.message
+    return ""
+
+
+def only_roots(roots):
+    return ClusterCredentials(CredentialFiles(roots=roots), "shop")
+
+
+async def test_a_session_serves_only_the_name_that_it_has_verified(authority):
+    own = files(authority.issue(dns="shop.example"))
+    async with serving(own) as port:
+        for shared in ClusterCredentials(own, "shop"), FixedCredentials(context(own.roots)), only_roots(own.roots):
+            for _ in range(2):
+                assert await refusal(port, shared, "shop.example") == ""
+                assert "not valid for 'bank.example'" in await refusal(port, shared, "bank.example")
+
+
+async def test_pooled_and_reserved_connections_serve_only_the_name_that_they_have_verified(issue):
+    own = issue("shop", "DNS:shop.example,IP:127.0.0.1")
+    async with serving(own) as port, ConnectionPool(ssl=ClusterCredentials(own, "shop")) as pool:
+        for channel_to in pool.channel, pool.reserve:
+            await channel_to(f"https://127.0.0.1:{port} (shop.example)").connect()
+            with pytest.raises(ConnectError, match="not valid for"):
+                await channel_to(f"https://127.0.0.1:{port} (bank.example)").connect()
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "",
+        "DNS:*.shop.example",
+        "DNS:*.example,DNS:a*.shop.example,DNS:a.*.example,DNS:*,DNS:127.0.0.1,DNS:*.0.0.1,DNS:Bank.Example",
+        "IP:127.0.0.1,IP:::1",
+        "DNS:xn--bcher-kva.shop.example,URI:bank.example,dirName:office",
+    ],
+)
+async def test_a_client_with_only_roots_accepts_the_same_hosts_as_openssl(issue, names):
+    own = issue("shop.example", names)
+    hosts = ["shop.example", "shop.example.", "bank.example", "ashop.example", "localhost", "127.0.0.1", "::1", "::2"]
+    hosts += [f"{label}.shop.example" for label in ("a", "AB", "a.b", "a_b", "bücher")]
+    ours = only_roots(own.roots)
+    oracle = client_context(str(own.roots))
+    async with serving(own) as port:
+        accepted = [host for host in hosts if not await refusal(port, ours, host)]
+        assert accepted == [host for host in hosts if not await refusal(port, oracle, host)]
+    assert accepted
+
+
+@pytest.mark.parametrize(
+    ("uri", "host", "reason"),
+    [
+        ("orbit://shop/node-1?roles=node", "elsewhere", ""),
+        ("orbit://shop/till?roles=client", "localhost", "the server is no node of cluster 'shop'"),
+        ("orbit://bank/node-1?roles=node", "localhost", "node-1 belongs to cluster 'bank', this is 'shop'"),
+    ],
+)
+async def test_a_server_with_an_identity_must_be_a_node_whatever_its_host(authority, uri, host, reason):
+    async with serving(files(authority.issue(uri))) as port:
+        assert (await refusal(port, only_roots(authority.roots), host)).removeprefix("cannot connect: ") == reason
+
+
+async def test_a_member_of_a_cluster_accepts_no_server_by_its_host(authority):
+    member = ClusterCredentials(files(authority.issue("orbit://shop/node-1?roles=node")), "shop")
+    async with serving(files(authority.issue())) as port:
+        assert "no node" in await refusal(port, member, "localhost")
+
+
+async def test_an_intermediate_ca_admits_its_own_clients_and_not_those_of_its_sibling(issue):
+    server = ClusterCredentials(issue("shop", "DNS:localhost"), "shop")
+    assert await ask(server, ClusterCredentials(issue("till", "dirName:office"), "shop")) == "till"
+    stranger = issue("stranger", by="others")
+    client = client_context(str(server.files.roots))
+    client.load_cert_chain(stranger.certificate, stranger.key)
+    with pytest.raises(ConnectError):
+        await ask(server, client)
+
+
+def test_the_chain_of_a_certificate_is_not_trusted_by_itself(issue, tmp_path):
+    own = issue("shop")
+    shutil.copy(own.certificate, tmp_path / "copy")
+    for roots in own.certificate, tmp_path / "copy":
+        with pytest.raises(ConfigurationError, match="ends at an intermediate CA"):
+            ClusterCredentials(replace(own, roots=roots), "shop").load()
+
+
+async def test_a_node_trusts_no_intermediate_ca_without_its_root(issue):
+    own = issue("shop")
+    with pytest.raises(ConfigurationError, match="ends at an intermediate CA"):
+        await OrbitNode(
+            port=0, security=SecurityConfig(certificate=own.certificate, key=own.key, roots=own.roots)
+        ).start()
+
+
+def test_an_expired_certificate_of_a_public_ca_is_called_expired(authority, new_authority, monkeypatch):
+    public = new_authority()
+    monkeypatch.setenv("SSL_CERT_FILE", str(public.roots))
+    for expired in public.issue(days=-1), authority.issue(days=-1, serves=False):
+        with pytest.raises(ConfigurationError, match="has expired"):
+            ClusterCredentials(files(expired, authority.roots), "shop").load()
+
+
+def broken_list(serial):
+    raise TimeoutError("the list is away")
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_an_exception_in_a_servers_handshake_ends_it_and_is_logged(authority, caplog, version):
+    own = files(authority.issue())
+    client = context(own.roots, own)
+    client.maximum_version = version
+    with pytest.raises(ConnectError) as raised:
+        await ask(ClusterCredentials(own, "shop", is_revoked=broken_list), client)
+    assert "says nothing" not in raised.value.message
+    logged = [(record.name, str(record.exc_info[1])) for record in caplog.records if record.exc_info]
+    assert logged == [("orbit_lite.rpc", "the list is away")]
+
+
+async def test_an_exception_in_a_clients_handshake_is_named_in_its_error(authority):
+    own = files(authority.issue())
+    async with serving(own) as port:
+        assert "the list is away" in await refusal(
+            port, ClusterCredentials(own, "shop", is_revoked=broken_list), "localhost"
+        )
