@@ -225,6 +225,7 @@ class Tasks:
 
     def cancel(self) -> Awaitable[object]:
         """Cancel the running tasks at once. Await the result to know that they have ended."""
-        for task in self.running:
+        tasks = [task for task in self.running if not task.get_loop().is_closed()]
+        for task in tasks:
             task.cancel()
-        return asyncio.gather(*self.running, return_exceptions=True)
+        return asyncio.gather(*tasks, return_exceptions=True)

@@ -1,8 +1,11 @@
 """Close connections before their event loop closes: afterwards asyncio can neither use nor close them.
 
 asyncio has no hook for that, so this module wraps the `close` method of each loop that needs one. A task would not do:
-`asyncio.run` cancels it while other tasks still make calls, and a plain `loop.close()` never runs it again. Only a loop
-that we cannot run ourselves, such as trio-asyncio's, gets a task.
+`asyncio.run` cancels it while other tasks still make calls, and a plain `loop.close()` never runs it again.
+
+The wrapper runs the loop once more, which another library's loop may refuse, as trio-asyncio's does. So such a loop
+also cleans up at the end of its `shutdown_asyncgens`, which follows the end of its tasks. If a loop closes without any
+cleanup, a client drops the remains at its next call: see `rpc.client._loop_claim`.
 
 A client outlives its loops. So each of its tasks, and each wait that it keeps a record of, goes through
 `cancel_before_close`, and leaves the client as if it had never begun when it is cancelled.
@@ -12,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -41,8 +44,6 @@ def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[
     `close` is not called if the loop is garbage collected without being closed, or if a forked child closes the loop.
     """
     hook = _hook_of(loop)
-    if hook is None:
-        return _when_tasks_are_cancelled(loop, close)
     hook.closers[close] = None
     return partial(hook.closers.pop, close, None)
 
@@ -50,9 +51,8 @@ def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[
 def cancel_before_close(future: _Future) -> _Future:
     """Arrange to cancel a task or future if it is still pending when the program closes its loop, and return it."""
     hook = _hook_of(future.get_loop())
-    if hook is not None:
-        hook.pending[future] = None
-        future.add_done_callback(hook.pending.pop)
+    hook.pending[future] = None
+    future.add_done_callback(hook.pending.pop)
     return future
 
 
@@ -79,42 +79,12 @@ class News:
         settle(list(self._waiters), None)
 
 
-def _when_tasks_are_cancelled(
-    loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]
-) -> Callable[[], object]:
-    """Arrange to await `close()` when all tasks of the loop are cancelled, as at the end of `asyncio.run`.
-
-    Return a function that undoes this arrangement. This is the fallback of `before_close`, for a loop whose own `close`
-    method cannot be replaced.
-    """
-
-    async def wait() -> None:
-        try:
-            await is_needless
-        finally:
-            if is_needless.cancelled():
-                await close()
-
-    is_needless = loop.create_future()
-    create_task(wait(), name="close connections", context=Context(), loop=loop)
-    return partial(settle, [is_needless], None)
-
-
-def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
-    """Return the `_Hook` that replaces a loop's `close` method. The first call for a loop installs the hook.
-
-    The hook has to run the loop once more in order to clean up. That may not work for a loop of an unknown class that
-    overrides `run_forever`, so return None for such a loop.
-    """
+def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook:
+    """Return the `_Hook` that replaces a loop's `close` method. The first call for a loop installs the hook."""
     hook = loop.close
     if isinstance(hook, _Hook) and hook in _hooks:
         return hook
-    if not is_known(loop) and type(loop).run_forever is not asyncio.BaseEventLoop.run_forever:
-        return None
-    hook = _Hook(loop)
-    with suppress(AttributeError):  # a loop without a __dict__ leaves its sockets to the garbage collector
-        loop.close = hook  # type: ignore[method-assign]
-    return hook
+    return _Hook(loop)
 
 
 class _Hook:
@@ -129,14 +99,52 @@ class _Hook:
         self.pending: dict[asyncio.Future[Any], None] = {}
         self._loop = loop
         self._close_loop = loop.close
+        self._is_foreign = not is_known(loop) and type(loop).run_forever is not asyncio.BaseEventLoop.run_forever
         _hooks.add(self)
+        with suppress(AttributeError):  # a loop without a __dict__ leaves its sockets to the garbage collector
+            loop.close = self  # type: ignore[method-assign]
+            if self._is_foreign:
+                loop.shutdown_asyncgens = partial(self._end_after, loop.shutdown_asyncgens)  # type: ignore[method-assign]
+                loop.call_soon_threadsafe(self._begin_generator, context=Context())
+
+    def _begin_generator(self) -> None:
+        """Give the loop an asynchronous generator, since trio-asyncio skips `shutdown_asyncgens` if it has none."""
+
+        async def rest() -> AsyncGenerator[None]:
+            yield
+
+        self._generator = rest()  # the loop refers to it only weakly
+        next(self._generator.asend(None).__await__(), None)
+
+    async def _end_after(self, shut_down: Callable[[], Awaitable[None]]) -> None:
+        await shut_down()
+        if self in _hooks:
+            for _ in range(_ROUNDS):
+                await self._end_all()
+
+    def _can_run_loop(self) -> bool:
+        """Return whether we can run the loop now. With another library's loop, find that out by running one turn."""
+        loop = self._loop
+        if self not in _hooks or loop.is_closed() or loop.is_running() or running_loop() is not None:
+            return False
+        has_run = not self._is_foreign
+
+        def stop() -> None:
+            nonlocal has_run
+            has_run = True
+            loop.stop()
+
+        if self._is_foreign:
+            with suppress(Exception):  # each library refuses in its own way
+                loop.call_soon(stop)
+                loop.run_forever()
+        return has_run
 
     def __call__(self) -> None:
         loop = self._loop
-        may_run = self in _hooks and not loop.is_running() and running_loop() is None
         try:
             for _ in range(_ROUNDS):
-                if not may_run or not (self.closers or self.pending):
+                if not (self.closers or self.pending) or not self._can_run_loop():
                     break
                 closing = create_task(self._end_all(), name="close connections", loop=loop)
                 closing.add_done_callback(lambda _: loop.stop())

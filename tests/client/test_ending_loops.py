@@ -7,8 +7,11 @@ import asyncio
 import gc
 import logging
 import ssl
+import subprocess
+import sys
+import threading
 import time
-from contextlib import AsyncExitStack, aclosing, closing
+from contextlib import AsyncExitStack, ExitStack, aclosing, closing
 from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
@@ -17,6 +20,7 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_lite import BalancedChannel, Channel, ConnectionPool, OrbitClient, OrbitNode, Server, actor
+from orbit_lite.errors import ConfigurationError, Executed
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference, Commit, NodeId, TransactionId
 from orbit_lite.rpc import PoolConfig, TransportConfig
@@ -165,6 +169,25 @@ def end_by_close(work):
         return loop.run_until_complete(work)
 
 
+class ForeignLoop(asyncio.SelectorEventLoop):
+    """Like the loops of qasync and rloop, it has a `run_forever` of its own."""
+
+    def run_forever(self):
+        super().run_forever()
+
+
+def end_by_foreign_close(work):
+    with closing(ForeignLoop()) as loop:
+        return loop.run_until_complete(work)
+
+
+def end_unnoticed(work):
+    loop = asyncio.new_event_loop()
+    with ExitStack() as stack:
+        stack.callback(loop.close)  # the method from before our hook
+        return loop.run_until_complete(work)
+
+
 async def begin_calls(call, turns):
     """Begin three calls, and return after so many turns of the loop whether they have ended."""
     calls = [asyncio.create_task(call()) for _ in range(3)]
@@ -212,7 +235,9 @@ async def servers():
         yield SimpleNamespace(port=plain.port, tls_port=secure.port, url=f"http://127.0.0.1:{plain.port}")
 
 
-@pytest.fixture(params=[end_by_runner, end_by_close, pytest.param(end_by_uvloop, marks=pytest.mark.slow)])
+@pytest.fixture(
+    params=[end_by_runner, end_by_close, end_by_foreign_close, pytest.param(end_by_uvloop, marks=pytest.mark.slow)]
+)
 def survives(request, caplog):
     if request.param is end_by_uvloop:
         pytest.importorskip("uvloop")
@@ -305,3 +330,85 @@ async def test_a_pool_gives_no_call_a_connection_that_was_idle_while_its_loop_re
         return client.stats.endpoints[0].dials
 
     assert await asyncio.to_thread(invoke_twice) == 2
+
+
+async def test_a_connection_adds_no_task_to_another_librarys_loop(servers):
+    call, _, _ = channel(servers)
+
+    async def count_tasks():
+        await call()
+        return len(asyncio.all_tasks())
+
+    assert await asyncio.to_thread(end_by_foreign_close, count_tasks()) == 1
+
+
+def end_loops_unnoticed(port):
+    at = SimpleNamespace(port=port, url=f"http://127.0.0.1:{port}")
+    for make_client in channel, pool, balanced_with_resolver_and_health:
+        call, close, _ = make_client(at)
+        for turns in range(20):
+            end_unnoticed(begin_calls(call, turns))
+            end_unnoticed(asyncio.wait_for(call(), 10))
+        asyncio.run(close())
+
+
+@pytest.mark.slow
+async def test_a_client_survives_a_loop_that_closes_without_our_cleanup(servers):
+    """It has a process of its own, since the garbage collector complains of each abandoned task and socket."""
+    program = f"import runpy; runpy.run_path({__file__!r})['end_loops_unnoticed']({servers.port})"
+    command = sys.executable, "-P", "-c", program
+    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("turns", [2, None], ids=["dialling", "connected"])
+@pytest.mark.parametrize(
+    "make_client", [channel, pool, overloaded_pool, balanced, balanced_with_resolver_and_health, health, sender]
+)
+async def test_a_second_open_loop_is_refused_and_does_not_disturb_the_first(servers, make_client, turns):
+    call, close, _ = make_client(servers)
+
+    def use():
+        with asyncio.Runner() as first:
+            first.run(call() if turns is None else begin_calls(call, turns))
+            for _ in range(6):  # enough to open a circuit breaker
+                with pytest.raises(ConfigurationError, match=r"another event loop.*BlockingChannel") as raised:
+                    asyncio.run(call())
+                assert raised.value.executed is Executed.NO
+            first.run(call())
+        asyncio.run(call())
+        asyncio.run(close())
+
+    await asyncio.to_thread(use)
+
+
+@pytest.mark.parametrize("make_client", [channel, pool, balanced])
+async def test_of_threads_that_begin_together_one_is_served_and_the_others_are_refused(servers, make_client):
+    call, close, _ = make_client(servers)
+    together = threading.Barrier(3, timeout=40)
+
+    def use():
+        with asyncio.Runner() as runner:
+            together.wait()
+            try:
+                runner.run(call())
+            except ConfigurationError:
+                return "refused"
+            finally:
+                together.wait()
+        return "served"
+
+    assert sorted(await asyncio.gather(*(asyncio.to_thread(use) for _ in range(3)))) == ["refused", "refused", "served"]
+    await close()
+
+
+async def test_an_open_loop_without_a_connection_to_the_server_is_in_nobodys_way(servers):
+    client = ConnectionPool()
+    call = checking(client.channel(servers.url))
+    await call()
+    await asyncio.to_thread(asyncio.run, checking(client.channel(f"localhost:{servers.port}"))())
+    await client.cleanup_idle_connections(0)
+    await client._endpoint(servers.url).dialer.wait_closed()
+    await asyncio.to_thread(asyncio.run, call())
+    assert client.stats.total_errors == 0
+    await client.close()

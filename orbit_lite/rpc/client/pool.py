@@ -69,6 +69,10 @@ class PoolStats:
     endpoints: tuple[EndpointStats, ...] = ()
 
 
+def _has_ended(task: asyncio.Task[None] | None) -> bool:
+    return task is None or task.done() or task.get_loop().is_closed()
+
+
 class ConnectionPool:
     """Connections to many servers. Use it as `async with ConnectionPool() as pool`, or `close` it when done.
 
@@ -300,7 +304,7 @@ class ConnectionPool:
         self._start_dropper()
 
     def _start_dropper(self) -> None:
-        if not self.is_closed and (self._dropper is None or self._dropper.done()):
+        if not self.is_closed and _has_ended(self._dropper):
             self._dropper = cancel_before_close(self._tasks.spawn(self._drop_unwanted(), "drop endpoints"))
 
     def unpin(self, endpoint: str) -> None:
@@ -408,7 +412,7 @@ class ConnectionPool:
 
         This does nothing if that task is already running.
         """
-        if not self.is_closed and (self._cleaner is None or self._cleaner.done()):
+        if not self.is_closed and _has_ended(self._cleaner):
             self._cleaner = cancel_before_close(self._tasks.spawn(self._clean(), "pool clean-up"))
 
     async def _clean(self) -> None:

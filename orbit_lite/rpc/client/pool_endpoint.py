@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from orbit_lite._runtime.finalizers import collect_while_stuck
 from orbit_lite._runtime.futures import settle
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
@@ -169,9 +170,19 @@ class PoolEndpoint:
             calls += slot.calls
         return calls
 
+    def claim_loop(self) -> None:
+        """Prepare the endpoint for the running event loop. Raises ConfigurationError if another open loop uses it."""
+        if not self._is_closed and self.dialer.claim.take():
+            self.dialer.drop_remains()
+            self.assignment.abandon()
+            self._line.clear()
+            self._dialling = Tasks()
+            while self.assignment.dials:
+                self.assignment.dial_cancelled()
+
     def acquire_at_once(self, now: float) -> Slot | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
-        if self._is_closed or self._line:
+        if self._is_closed or self._line or self.dialer.claim.loop is not running_loop():
             return None
         assignment = self.assignment
         slot = assignment.take(now)
@@ -192,6 +203,7 @@ class PoolEndpoint:
         """
         if self._is_closed:
             raise self._closed_error()
+        self.claim_loop()
         self.on_wanted(self)
         now = self.last_used = monotonic()
         if avoid is None and (slot := self.acquire_at_once(now)) is not None:
@@ -304,6 +316,7 @@ class PoolEndpoint:
             # The dial runs in its own context: neither the connection nor its dial belongs to the first caller.
             dial = self._dialling.spawn(self._run_dial(delay), f"pool dial {self.endpoint.url}")
             cancel_before_close(dial).add_done_callback(self._dialled)
+            self.dialer.claim.keep_during(dial)
 
     def _dialled(self, dial: asyncio.Task[None]) -> None:
         if dial.cancelled():
@@ -315,6 +328,7 @@ class PoolEndpoint:
         if delay:
             await asyncio.sleep(delay)
         self._dials += 1
+        loop = asyncio.get_running_loop()
         try:
             connection = await self.dialer.dial(self._left)
         except OrbitError as error:
@@ -323,6 +337,8 @@ class PoolEndpoint:
             log.log(level, "%s", error, extra={"peer": self.endpoint.url, "code": error.orb_code})
             self._dial_has_failed(error.message, error)
         except Exception as error:
+            if loop.is_closed():  # the garbage collector ends this dial, which says nothing about the server
+                return
             log.exception("defect while dialling %s", self.endpoint.url, extra={"peer": self.endpoint.url})
             self._dial_has_failed(f"cannot connect: {type(error).__name__}", error)
         else:
@@ -375,6 +391,8 @@ class PoolEndpoint:
 
     async def close(self) -> None:
         """Close every connection, and fail the calls that wait for a connection. It is safe to call `close` again."""
+        if self.dialer.claim.has_remains:
+            self.claim_loop()
         self._is_closed = True
         for waiter in self.assignment.abandon():
             settle([self._line[waiter]], self._closed_error())

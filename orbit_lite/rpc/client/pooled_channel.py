@@ -268,6 +268,7 @@ class _PooledCaller:
             endpoint.release(avoid)
         deadline = None if self.at == inf else Deadline(self.at)
         if self._needs_admission(headers):
+            endpoint.claim_loop()
             first = Deadline.min(deadline, current_deadline())
             await endpoint.admission.admit(inf if first is None else first.at, is_unary=self._stats is not None)
             self._is_admitted, self._sent = True, time.monotonic()

@@ -20,6 +20,7 @@ from typing import Any
 from orbit_lite._runtime.loop_hooks import News, cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
+from orbit_lite.rpc.client._loop_claim import LoopClaim
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
@@ -78,6 +79,7 @@ class EndpointGroup:
         self._sweep_at = -inf
         self._news = News()
         self._tasks = Tasks()
+        self._claim = LoopClaim(self.name)
         self._is_closed = False
         self._update()
         pool.groups.add(self)
@@ -90,6 +92,8 @@ class EndpointGroup:
         The endpoint may not be connected yet, so check its `is_ready`. If that is False, or if the result is None, pass
         the result to the method `wait`, which waits for a ready endpoint.
         """
+        if self._claim.loop is not asyncio.get_running_loop():
+            self._claim_loop()
         while self._unstarted:
             self._follow(self._unstarted.pop())
         if now >= self._sweep_at:
@@ -100,6 +104,20 @@ class EndpointGroup:
                 other.connect(now)
             wanted.clear()
         return member
+
+    def _claim_loop(self) -> None:
+        """Prepare the group for the running event loop. Raises ConfigurationError if another open loop uses it."""
+        for member in self.members.values():
+            member.pooled.dialer.claim.check()
+        if self._claim.take() and not self._is_closed:
+            self._drop_remains()
+
+    def _drop_remains(self) -> None:
+        self._news = News()
+        self._tasks = Tasks()
+        self._unstarted = [source for source in self._sources if not source.is_fixed]
+        for member in self.members.values():
+            member.drop_remains()
 
     async def wait(
         self, member: Member | None, deadline: float, tried: Container[Member] = (), *, for_ready: bool = False
@@ -231,7 +249,9 @@ class EndpointGroup:
 
         The task does not inherit the deadline of the code that calls this method.
         """
-        return cancel_before_close(self._tasks.spawn(work, name))
+        task = cancel_before_close(self._tasks.spawn(work, name))
+        self._claim.keep_during(task)
+        return task
 
     def states(self) -> Counter[str]:
         """Return how many endpoints are ready, ejected, down (or unhealthy), and idle: not dialled yet."""
@@ -250,6 +270,8 @@ class EndpointGroup:
 
     async def close(self) -> None:
         """Stop resolving, dialling and watching. Waiting calls fail with ConnectError."""
+        if self._claim.has_remains:
+            self._drop_remains()
         self._is_closed = True
         self._unstarted.clear()
         self._pool.groups.discard(self)

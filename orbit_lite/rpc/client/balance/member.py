@@ -134,6 +134,12 @@ class Member(Backend):
         self._group.refresh()
         self._group.wake()
 
+    def drop_remains(self) -> None:
+        """Forget the tasks of an event loop that was closed without ending them. The next call dials again."""
+        self._dialling = None
+        self._watches.clear()
+        self.disconnected()
+
     def stop(self) -> None:
         """Cancel any running dial, and permanently stop watching the endpoint's health and load."""
         self.is_ready, self.awaited_until = False, -inf
