@@ -290,6 +290,13 @@ def uvloop(session: nox.Session) -> None:
 
 
 @nox.session
+def loops(session: nox.Session) -> None:
+    """Run clients on the event loops of qasync, rloop and trio-asyncio."""
+    session.install(".[testing]", *groups("test", "loops"))
+    session.run("pytest", "tests/client/test_other_loops.py", *session.posargs)
+
+
+@nox.session
 def pure(session: nox.Session) -> None:
     """Check that a node and its client load no compiled extension from outside the standard library."""
     session.install(".[postgres]")
