@@ -47,6 +47,7 @@ from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
 from benchmarks.network.links import links
 from benchmarks.network.memory import memory
+from benchmarks.network.plain_http import plain_http
 from benchmarks.network.pythons import pythons
 from benchmarks.network.scaling import scaling
 from benchmarks.network.slow_streams import slow_streams, transport
@@ -75,6 +76,7 @@ SCENARIOS = {
     "stream": stream,
     "slow-streams": slow_streams,
     "transport": transport,
+    "plain-http": plain_http,
     "links": links,
     "memory": memory,
     "scaling": scaling,

@@ -54,6 +54,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("open", "calls left open", 0),
     ),
     "transport": (("per_cpu_s", "per CPU second", 0), ("calls_per_s", "calls or messages/s", 0)),
+    "plain-http": (("cpu_us", "CPU µs", 0),),
     "links": (("ms", "ms", 0),),
     "memory": (("kb", "KB each", 1),),
     "balancing": (
@@ -172,6 +173,7 @@ PEER = {
     "cost": "the other installation",
     "follow": "no backup",
     "transactions": "PostgreSQL",
+    "plain-http": "connectrpc",
     "workflows": "Restate",
 }
 #: Scenarios without a peer.

@@ -21,7 +21,7 @@ from benchmarks.actors import (
     workflows,
 )
 from benchmarks.cluster import backlog, containers, distance, failover, join
-from benchmarks.network import balancing, costs, drop_in, first_reply, links, slow_streams, table
+from benchmarks.network import balancing, costs, drop_in, first_reply, links, plain_http, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following, listing
@@ -119,6 +119,13 @@ def _balancing_targets() -> Iterator[Target]:
     yield Target("idempotent calls lost when one of three endpoints is killed", lost, 0, 0, more=False, unit="calls")
     slow = against("balancing", balancing.LEAST_REQUEST, balancing.ROUND_ROBIN, "p99_us")
     yield Target("p99 with one of ten endpoints 100 × slower, against round_robin", slow, 0.1, 0.02, more=False)
+
+
+def _plain_http_targets() -> Iterator[Target]:
+    for case in (*plain_http.SERVERS, plain_http.CLIENT):
+        bounds = (1.1, 0.8) if "JSON" in case else (0.9, 0.5 if case == plain_http.CLIENT else 0.6)
+        cpu = times(plain_http.SCENARIO, case, "cpu_us", theirs=plain_http.THEIRS)
+        yield Target(f"CPU of a call over plain HTTP, against connectrpc: {case}", cpu, *bounds, more=False)
 
 
 def _stream_targets() -> Iterator[Target]:
@@ -320,7 +327,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from chain(_data_targets(), _join_targets(), _distance_targets())
     yield from _workflow_targets()
     yield from _shard_targets()
-    yield from chain(_balancing_targets(), _stream_targets(), _link_targets())
+    yield from chain(_balancing_targets(), _plain_http_targets(), _stream_targets(), _link_targets())
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
