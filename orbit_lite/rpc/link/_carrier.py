@@ -42,7 +42,7 @@ class Flow:
     receive_window = unreturned = 0
     can_send = needs_loop = True
     is_closed = is_paused = False
-    out = b""
+    has_output = False
     unread = drains = 0
 
     def send_data(self, entry: object, data: bytes | memoryview, *, end: bool = False, prefix: bytes = b"") -> None:
@@ -78,10 +78,9 @@ class Flow:
             waiter.fire_soon()
 
     def expect(self, entry: object, size: int, *, more_follow: bool = False) -> None:
-        """On a server, record that the call waits for the last `size` bytes of a message."""
+        """Do nothing, since there is no window to widen."""
 
-    def reopen(self, entry: object, size: int) -> None:
-        """On a server, record that the call no longer waits for that message."""
+    reopen = expect
 
     def is_held_up(self, entry: object) -> bool:
         """Return whether this side keeps the peer from sending the rest of a message."""

@@ -73,6 +73,11 @@ class Exchange(Wakeup):
             self._stream = connection.streams[self._id] = Stream(connection, h2)
         return self._stream
 
+    def _follow(self, stream: Stream) -> None:
+        """Use a stream that exists already, as over plain HTTP. Its first event ends the wait."""
+        self._stream = stream
+        stream._waiters = [self]
+
     def collect(self) -> bytes | None:
         """Take the reply from the call's `Stream`, if it has arrived in one piece with the status OK.
 

@@ -145,7 +145,7 @@ class ConnectStream(Connect):
             metadata.setdefault(name, []).append(value)
         if metadata:
             end["metadata"] = metadata
-        block = json.dumps(end).encode()
+        block = _dump(end)
         return PREFIX.pack(_END_STREAM, len(block)) + block
 
 
@@ -193,10 +193,14 @@ class ConnectUnary(Connect):
                 status = Status.INTERNAL
                 error = {"code": "internal", "message": "the call has ended with OK but without its reply"}
             if status is not Status.OK:
-                return _HTTP_STATUS[status], (("content-type", "application/json"), *fields), json.dumps(error).encode()
+                return _HTTP_STATUS[status], (("content-type", "application/json"), *fields), _dump(error)
         if data[0] == COMPRESSED:
             fields += ((self.encoding_header, GZIP),)
         return 200, (("content-type", self._content_type), *fields), data[PREFIX.size :]
+
+
+def _dump(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()
 
 
 def _connect_error(tail: Headers) -> tuple[Status, dict[str, object]]:

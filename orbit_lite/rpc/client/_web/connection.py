@@ -13,12 +13,13 @@ from typing import Any, cast
 
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConnectError
+from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.rpc.client._web.flow import ClientFlow, Poster
 from orbit_lite.rpc.link._states import State
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
-from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.link.stream import Stream, put
 from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers
 
@@ -42,6 +43,7 @@ class WebConnection(Connection):
         self._idle: list[Poster] = []  # the last was used last
         self._busy: set[Poster] = set()
         self._opening: set[asyncio.Task[Poster]] = set()
+        self._unary: dict[int, Exchange] = {}  # the calls on the fast path, by the ids of their streams
         self._waiting = 0  # calls without a poster
         self._sweep: asyncio.TimerHandle | None = None
         self._timeout: ConnectError | None = None
@@ -57,7 +59,18 @@ class WebConnection(Connection):
     # ---------------------------------------------------------------- calls
 
     def open_at_once(self, headers: Headers, data: Framed, expires: float, max_size: int) -> Exchange | None:
-        return None
+        if not FAST or self.has_left or self._waiting or not self._idle or not self._idle[-1].is_usable():
+            return None
+        stream = self._open(headers, end=False)
+        exchange = self._unary[stream.id] = Exchange(self, stream.id, expires, max_size)
+        exchange._follow(stream)
+        if self._expiry is not None and expires < self._expiry.earliest:
+            self._expiry.add(exchange, expires)
+        put(stream.connection.h2, stream.h2, data, end=True)
+        return exchange
+
+    def _exchanges(self) -> list[Exchange]:
+        return [exchange for exchange in self._unary.values() if not exchange.is_done]
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool = False) -> Stream:
         self._waiting += 1
@@ -87,6 +100,7 @@ class WebConnection(Connection):
 
     def release(self, stream: Stream) -> None:
         if self.streams.pop(stream.id, None) is not None:
+            self._unary.pop(stream.id, None)
             self._answers += stream.head is not None
             self._released()
 

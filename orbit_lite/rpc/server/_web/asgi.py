@@ -50,7 +50,7 @@ class _WebBacklog(Backlog):
     __slots__ = ()
 
     def begin_request(self, stream: Holder, size: int) -> None:
-        """Keep a large request within the budget."""
+        """Excuse no large request from the budget, since `max_unfinished` cannot hold the others back."""
 
 
 class _Request(NamedTuple):
