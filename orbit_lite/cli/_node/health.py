@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import aclosing, suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -67,7 +66,7 @@ def _served_endpoint() -> str | None:
     """
     if names_node():
         return None
-    if not any(map(os.environ.get, _SETTINGS)) and not any(Path(file).is_file() for file in _FILES):
+    if not any(map(os.environ.get, _SETTINGS)) and not any(map(os.path.isfile, _FILES)):
         port = os.environ.get("ORBIT_GRPC_PORT") or os.environ.get("PORT")
         if not port:
             return None

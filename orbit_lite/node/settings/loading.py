@@ -12,6 +12,7 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import operator
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -113,7 +114,8 @@ def load_config(
     """Load a node's configuration from the command line's options, the environment and a file.
 
     Args:
-        path: the file to read. None means `ORBIT_CONFIG`, or else the first file of `search` that exists.
+        path: the file to read. None means `ORBIT_CONFIG`, or else the first file of `search` that exists. A folder
+            that the user cannot enter counts as empty.
         overrides: the options of the command line, by key (`protocols.grpc.port`) or attribute (`port`). Each is a
             text or a value, and None counts as not set.
         defaults: the program's own defaults, by key, which replace those of NodeConfig.
@@ -123,7 +125,7 @@ def load_config(
     """
     environ = {name: value for name, value in environ.items() if trim(value)}
     if path is None:
-        path = environ.get("ORBIT_CONFIG") or next((candidate for candidate in search if candidate.is_file()), None)
+        path = environ.get("ORBIT_CONFIG") or next(filter(os.path.isfile, search), None)
     try:
         file = None if path is None else path_of(path)
     except ValueError as error:

@@ -377,3 +377,10 @@ def test_a_lease_duration_that_was_set_decides_the_failover(settings: dict[str, 
     config = NodeConfig(**settings)
     copied = pickle.loads(pickle.dumps(config))  # noqa: S301
     assert {failover_of(one) for one in (config, dataclasses.replace(config, raft=True), copied)} == {seconds}
+
+
+def test_a_default_file_that_cannot_be_looked_up_counts_as_missing(tmp_path):
+    file = tmp_path / "orbit-lite.toml"
+    file.write_text("[protocols.grpc]\nport = 7", encoding="utf-8")
+    unreadable = tmp_path / ("x" * 300) / file.name  # unlike a folder without permissions, this also fails for root
+    assert load_config(environ={}, search=[unreadable, file]).config.port == 7
