@@ -101,3 +101,29 @@ def test_the_way_to_postgresql_and_back_loses_no_run(deploy, serve, port, databa
     assert outcomes(result_id) == ["add [2] [3]"]
     stop(node)
     assert f"keeps its state in {database_url}," in refusal(port)
+
+
+def test_an_old_folder_beside_a_database_in_use_loses_no_run_of_the_database(deploy, serve, port, database_url):
+    folder = deploy("1")
+    node = serve()
+    outcomes(in_project(ENQUEUE).strip())
+    stop(node)
+    notes = Path(os.environ["XDG_STATE_HOME"], "orbit-lite", "nodes")
+    [note] = notes.iterdir()
+    old_note = note.rename(note.with_name(note.name.rpartition("-")[0]))  # as release 0.6.0 names it
+
+    options = ("--state", database_url, "--directory", database_url)
+    node = serve(*options)
+    result_id = in_project(ENQUEUE).strip()
+    assert outcomes(result_id) == ["add [2] [3]"]
+    stop(node)
+
+    # The same database under release 0.6.0, which does not note it, and then a start without options.
+    next(notes.glob("0-*")).unlink()
+    old_note.rename(note)
+    assert "in the database already, rename that folder" in refusal(port, *options)
+    advice = refusal(port, *options, "--data-dir", str(folder))
+    assert "start without this data folder, and rename the folder" in advice
+    folder.rename("old")
+    serve(*options)
+    assert outcomes(result_id) == ["add [2] [3]"]

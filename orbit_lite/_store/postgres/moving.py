@@ -74,7 +74,8 @@ async def move_records(database: Database, log: Log, machine: RecordsMachine, gr
         )
     raise ConfigurationError(
         f"the Raft log has records of actors, and {database} is in use already: nothing was moved. "
-        "Add ?schema=NAME to `state` for a new schema, or drop this one"
+        "To go on with the actors and runs in the database, start without this data folder, and rename the folder. "
+        "To go on with those in the folder, add ?schema=NAME to `state`, with a new name. Neither deletes anything"
     )
 
 

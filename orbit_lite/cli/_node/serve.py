@@ -167,7 +167,10 @@ def _with_disk(config: NodeConfig) -> NodeConfig:
     if not _is_in_memory(config):
         return config
     folder = Path(f"reload-{config.port}.orbit")
-    print(f"the state of actors is kept in {folder}: delete it to start afresh", file=sys.stderr)
+    print(
+        f"the state of actors is kept in {folder}: delete it to start afresh, without its actors and runs",
+        file=sys.stderr,
+    )
     return replace(config, data_dir=folder)
 
 

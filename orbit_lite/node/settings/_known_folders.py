@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
+import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
@@ -32,6 +33,9 @@ _HASH_LENGTH = 16
 #: Advice for a project's node: on a note that names no project, and on a folder that may lie inside an old release.
 _WHOSE = "Check first that the folder is this project's: another project may have used the port. "
 _MOVE = "If deploys delete old releases, move the folder out of them, and name its new place. "
+_RENAME = "first rename that folder; the runs in it then do not continue"
+#: Advice for a node with `state`, whose database may have been in use before the folder was.
+_IN_DATABASE = "If its state is in the database already, rename that folder instead. "
 _log = logging.getLogger("orbit_lite.node")
 
 
@@ -119,9 +123,11 @@ def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
         return
     for note in notes:
         if not (note.is_database and config.state):
-            override = "give it another --cluster-id" if note.is_database else "first delete or rename that folder"
+            override = "give it another --cluster-id" if note.is_database else _RENAME
             advice = "" if note.is_database else _MOVE
             raise _refusal("this project's node", note, config, folder, override, advice=advice)
+    if config.state and config.directory:
+        return  # whatever wrote the remaining notes has left no note when the node went on to a database
     _check_port(config, "?" * _HASH_LENGTH, folder, given, _WHOSE + _MOVE)  # `serve` and release 0.6.0 name no project
 
 
@@ -160,6 +166,8 @@ def _refusal(
         override = f"name that folder in full: --data-dir {shell_word(folder.absolute())}"
     options = "its earlier --state and --directory" if note.is_database else f"--data-dir {shell_word(note.folder)}"
     cluster = "" if note.cluster_id == config.cluster_id else f" --cluster-id {shell_word(note.cluster_id)}"
+    if config.state:
+        advice += _IN_DATABASE
     return ConfigurationError(
         f"{subject} keeps its state in {note.folder}, and would now {mistake}. "
         f"To resume, start it with {options}{cluster}. {advice}If this is meant to be a new node, {override}"
@@ -189,6 +197,22 @@ def remember_project(config: NodeConfig, project: str) -> None:
     if config.state:
         note = _Note(SecretUrl(config.state).shown, "", config.cluster_id, [])
         _write(note, f"0-{_hash(config.cluster_id + suffix)}", suffix, Path.cwd())
+
+
+def crash_file(config: NodeConfig, shard: int) -> Path | None:
+    """Return the file in which a shard without a data folder tells its successor which calls were running in a crash.
+
+    Return None if the node has neither a name nor a port by which to recognise it, or if the user has no such place.
+    """
+    if config.node_id is None and not config.port:
+        return None
+    node = _hash(f"{config.cluster_id} {config.node_id} {socket.gethostname()} {config.bind} {config.port}")
+    try:
+        folder = _place().with_name("attempts")
+        folder.mkdir(parents=True, exist_ok=True)
+    except (OSError, RuntimeError):
+        return None
+    return folder / f"{node}-{shard}"
 
 
 def _remember_folder(config: NodeConfig, suffix: str) -> None:
