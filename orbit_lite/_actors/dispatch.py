@@ -30,6 +30,7 @@ from orbit_lite._actors.backlog.waits import (
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
+from orbit_lite._actors.calls.attempts import retry
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind
 from orbit_lite._actors.calls.fairness import Fairness
@@ -452,7 +453,11 @@ class Dispatcher:
                 if self._is_draining and is_own and is_new_work():
                     raise self._draining()
                 give = json_copy if is_own else render_json
-                if call.attempt and self._probation is not None and self._probation.is_due(call, cell):
+                if (
+                    call.attempt
+                    and self._probation is not None
+                    and self._probation.is_due(call, cell, self._idempotent)
+                ):
                     return await self._run_on_probation(self._probation, call, cell, give, sink)
                 if call.transaction is not None:
                     transactions = self.transactions
@@ -722,19 +727,17 @@ class Dispatcher:
         The actor may be on any node. A failed call is retried within its time limit, if the error allows that.
         """
         loop = self._loop
-        retries = None
         left = self._time_limit(request.reference) if timeout is None else timeout
         deadline = loop.time() + left
-        while True:
-            try:
-                return await self.handle(request, source=None, timeout=left)
-            except OrbitError as error:
-                retries = retries or Retries(Caller.TRANSACTION, self._backoff, deadline)
-                pause = retries.after(error, loop.time(), random.random())
-                if pause is None:
-                    raise
-            await asyncio.sleep(pause)
-            left = deadline - loop.time()
+        try:
+            return await self.handle(request, source=None, timeout=left)
+        except OrbitError as error:
+            retries = Retries(Caller.TRANSACTION, self._backoff, deadline)
+            return await retry(error, retries, partial(self._handle_after, request, deadline))
+
+    async def _handle_after(self, request: InvocationRequest, deadline: float, pause: float) -> JsonText:
+        await asyncio.sleep(pause)
+        return await self.handle(request, source=None, timeout=deadline - self._loop.time())
 
 
 def _sent(call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> Awaitable[JsonText]:

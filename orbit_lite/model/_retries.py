@@ -1,6 +1,7 @@
 """Decides whether a failed call of an actor is retried, and when. No I/O: times and random numbers are arguments.
 
-Only the original caller retries a call; a node that forwards it never does. A call that did not run is safe to retry.
+Only the original caller retries a call, or the first node in place of a caller on Orbit-RS's stream. A node that
+forwards any other call never retries it. A call that did not run is safe to retry.
 A call that may have run is retried only as an `Attempt` that says so, and while a durable actor remembers its answer.
 """
 
@@ -40,6 +41,8 @@ _CLIENT_GROWTH: Final = 1.12
 #: How often a scheduled call is tried, and the pauses in between: about 8 hours in all.
 SCHEDULED_ATTEMPTS: Final = 20
 _SCHEDULED: Final = Backoff(1.0, 3600.0, growth=2.0)
+#: The pauses of a scheduled call that has met crashes.
+REST: Final = Backoff(30.0, 3600.0, growth=2.0)
 #: Ends the message of an error that forbids retries, because the call ends nodes. It reaches callers' callers as text.
 GIVEN_UP: Final = "it is not tried again by itself"
 
@@ -136,7 +139,7 @@ def is_given_up(error: OrbitError) -> bool:
     return GIVEN_UP in error.message
 
 
-def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | None:
+def scheduled_pause(error: OrbitError, attempts: int, draw: float, *, rest: int = 0) -> float | None:
     """Return the seconds until a failed scheduled call is retried, or None to park it until an operator retries it.
 
     No caller waits for a scheduled call, so every kind of error is retried.
@@ -144,11 +147,14 @@ def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | No
     Args:
         attempts: how many attempts have failed, including those before an operator's retry.
         draw: a random number from 0 to 1, for jitter.
+        rest: if the call now rests after crashes, the number of this rest, from 1.
     """
     failures = attempts % SCHEDULED_ATTEMPTS
-    if not failures or is_given_up(error):
+    if not failures:
         return None
-    return _SCHEDULED.after(failures, draw)
+    if rest:
+        return REST.after(rest, draw)
+    return None if is_given_up(error) else _SCHEDULED.after(failures, draw)
 
 
 def longest_scheduled_pause(attempts: int) -> float:

@@ -9,7 +9,8 @@ A first attempt costs nothing extra. An attempt that follows a lost attempt is *
 - If it ends without harm, it saves a second attempt record that says so. Until then, the first record is *open*.
 
 An attempt that finds an open record asks the node in that record for its verdict. It is refused if the verdict is
-guilty, and also if no verdict comes, because then nobody can tell.
+guilty, and also if no verdict comes, because then nobody can tell. For a scheduled call, only that attempt is refused:
+`scheduled.crashes` reads the reason, and decides whether the call is tried again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import logging
 import os
 import secrets
 import types
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Container, Coroutine, Generator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -31,12 +32,13 @@ from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.idempotency import is_from_key
 from orbit_lite._actors.mailbox import MailboxState
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._runtime.futures import Batched
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._retries import GIVEN_UP
-from orbit_lite.model.records import is_scheduled
+from orbit_lite.model.records import delivery_of, is_scheduled
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -185,17 +187,24 @@ class Probation:
 
     # ------------------------------------------------------------ before an attempt
 
-    def is_due(self, call: ActorCall, cell: Cell) -> bool:
+    def is_due(self, call: ActorCall, cell: Cell, idempotent: Container[str]) -> bool:
         """Return whether a retried call must be watched, because an earlier attempt may have crashed a node.
 
         If so, the caller must call `admit` before it runs the call.
+
+        Args:
+            idempotent: the paths of the methods whose retries always say `Attempt.AGAIN`.
         """
         if cell.shared.hooks.system_methods.only_waits(call.method):  # through any number of failures
+            return False
+        if call.reference.addressable_type == QUEUE_TYPE:  # it runs none of the user's code
             return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
             return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since
         if is_scheduled(call.id) or is_from_key(call.id):  # they and the calls that they make never say FIRST
             return call.attempt is Attempt.IF_DURABLE
+        if call.is_accepted and call.attempt is Attempt.AGAIN:  # a step repeats it, and the step's run counts crashes
+            return f"/{call.reference.addressable_type}/{call.method}" in idempotent
         return bool(call.id)
 
     async def admit(self, call: ActorCall, *, is_busy: bool = False) -> None:
@@ -223,16 +232,21 @@ class Probation:
         # The incarnations of the last open records, each with whether the call was first in line there.
         number, incarnations = 0, dict[str, bool]()
         last_id, last = "", dict[str, str]()
-        attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a scheduled call has a new id
+        attempt = call.id if is_scheduled(call.id) else ""  # each attempt of a scheduled call has a new id
         while True:
             record = _AttemptRecord(key, number, self._records.index)
             if (known := await self._records.recall(record.id)) is not None:
                 last_id, last, number = record.id, json.loads(known.result or "{}"), number + 1
-                incarnations = incarnations | {last["life"]: "behind" not in last} if "life" in last else {}
+                if "life" in last:
+                    incarnations[last["life"]] = "behind" not in last
+                elif "refused" not in last:  # after a rest, one more crash is enough for the next rest
+                    incarnations = {}
             elif last.get("refused") == attempt and not await self._is_answered(call):
-                _log.error("%s: %s", call, (refusal := _refusal(call, last["reason"])).reason)
+                refusal = _refusal(call, last["reason"])
+                if not delivery_of(call.id):  # else `Deliveries` logs what becomes of the call
+                    _log.error("%s: %s", call, refusal.reason)
                 raise refusal
-            elif incarnations and (reason := await self._objection(call, last, last_id, incarnations)):
+            elif "life" in last and (reason := await self._objection(call, last, last_id, incarnations)):
                 await self._take(record, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
                 self._write()  # so that the next incarnation knows this one

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from orbit_lite._actors.scheduled.crashes import Crashes
 from orbit_lite._actors.scheduled.plans import SLACK_MS, Plan
 from orbit_lite._actors.scheduled.schedule import is_cron
 from orbit_lite._store.journal import Journal
@@ -25,7 +26,7 @@ from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
-from orbit_lite.model._retries import longest_scheduled_pause
+from orbit_lite.model._retries import REST, longest_scheduled_pause
 from orbit_lite.model.records import FAILED_RUN_DUE
 from orbit_proto.orbit import lite
 
@@ -99,7 +100,10 @@ def correction(call: lite.RecordedCall, now: int, longest_wait: int | None = Non
             scheduled while the clock was ahead.
     """
     update = unchanged(call)
-    if call.attempts or call.at_ms > call.due_ms:  # it has failed, or found no room
+    crashes = Crashes.read(call.problem)
+    if crashes.is_resting:
+        longest_wait = max(int(1000 * REST.after(crashes.rests, 1.0)), MAX_REFUSED_MS)
+    elif call.attempts or call.at_ms > call.due_ms:  # it has failed, or found no room
         longest_wait = max(int(1000 * longest_scheduled_pause(call.attempts)), MAX_REFUSED_MS)
     if longest_wait is not None and call.at_ms > now + longest_wait + SLACK_MS:
         update.at_ms = now
@@ -107,7 +111,8 @@ def correction(call: lite.RecordedCall, now: int, longest_wait: int | None = Non
     plan = plan_for(call, due) if call.every else None
     if plan is not None:
         plan = plan.corrected(call.every, now)
-        update.at_ms = min(update.at_ms, plan.time)
+        if not crashes.is_resting:  # a rest leaves out the regular times
+            update.at_ms = min(update.at_ms, plan.time)
         update.next_ms = call.next_ms or call.due_ms + 1  # without one, an answer on its way would end the call
         _set_plan(update, due, plan)
     return update if update.at_ms < call.at_ms else None

@@ -4,6 +4,7 @@ Only the next calls are in memory. A call is made at least once. A durable recei
 disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
 then parked: kept, but no longer retried. An operator can start another round of attempts; see `RecordsAdministration`.
 A call that repeats is tried at each of its times and at least hourly, and is parked only if it ends nodes.
+`crashes` decides about a call that has met crashes.
 `corrections` brings calls forward after the clock was set back.
 """
 
@@ -22,6 +23,7 @@ from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.backlog.pacing import Strain
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.scheduled.corrections import MAX_REFUSED_MS, Corrections, correction, next_round
+from orbit_lite._actors.scheduled.crashes import Crashes
 from orbit_lite._actors.scheduled.problems import read_problem, write_problem
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
@@ -379,7 +381,9 @@ class Deliveries:
     def _put_off(self, actor: str, call: SavedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
         update.attempts = call.attempts + 1
         update.at_ms = 0
-        has_no_host = isinstance(error, AddressableNotFound) and self._treatment_of(actor, call).is_driver
+        is_driver = self._treatment_of(actor, call).is_driver
+        has_no_host = is_driver and isinstance(error, AddressableNotFound)
+        crashes = Crashes() if has_no_host else Crashes.read(call.problem).after(error, is_driver=is_driver)
         update.problem = write_problem(error, has_no_host=has_no_host)
         counted_attempts = update.attempts
         if has_no_host:
@@ -388,10 +392,15 @@ class Deliveries:
                 self._warn_of_missing_type(actor_from_text(call.target).addressable_type)
         elif call.every:
             counted_attempts = min(counted_attempts, SCHEDULED_ATTEMPTS - 1)
-        pause = scheduled_pause(error, counted_attempts, random.random())
+        rest = crashes.rests if crashes.is_resting else 0
+        pause = scheduled_pause(error, counted_attempts, random.random(), rest=rest)
         if pause is not None:
-            retry = self._now() + int(pause * 1000)
-            update.at_ms = min(retry, update.next_ms or retry)
+            update.problem = crashes.write(update.problem)
+            update.at_ms = self._now() + int(pause * 1000)
+            if rest:
+                _log.warning("the call %r that %s scheduled has met crashes, and rests %.0f s", call.name, actor, pause)
+            elif update.next_ms:
+                update.at_ms = min(update.at_ms, update.next_ms)
         is_newly_failing = call.every and _keeps_failing(update) and call.number not in self._failing
         if is_newly_failing and len(self._failing) < _MAX_FAILING:
             self._failing.add(call.number)

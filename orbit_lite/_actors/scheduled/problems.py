@@ -1,7 +1,7 @@
 """Classifies why a scheduled call has failed, from the only evidence in the store: its message, `problem`.
 
 Earlier releases have saved these sentences and still read them, so their beginnings are part of the stored format. No
-other module looks into them.
+other module looks into them, except that `crashes` has a beginning of its own.
 """
 
 from __future__ import annotations

@@ -24,6 +24,7 @@ from orbit_lite._actors.runs.states import ENDED, StepKind, StepState
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.stops import ask_by_node, stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
+from orbit_lite._admin.data.standstill import problem_of_queue, problem_of_run
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite._values.arguments import KEYWORD, parse_arguments, render_named, split_stamps
@@ -173,8 +174,8 @@ class Runs(lite.RunsBase):
         )
         steps: list[lite.RunStep] = []
         traceback_bytes = 0
-        for _, data in page.rows:
-            step = StepRow.read(cast(bytes, data))
+        rows = [StepRow.read(cast(bytes, data)) for _, data in page.rows]
+        for step in rows:
             failures = await saved_failures(self._records, actor, run, step)
             steps.append(_step(run, step, failures))
             if step.child is not None and step.child.key:  # the key may have led to an earlier run, with another id
@@ -188,9 +189,13 @@ class Runs(lite.RunsBase):
         traceback = redact(await saved_traceback(self._records, actor, run))  # earlier releases have left URLs whole
         run.trace = await saved_trace(self._records, actor, run)
         values = split_stamps(run.arguments)[0], run.result
-        return lite.GetRunResponse(
-            await self._as_of_now(actor, run), *values, steps[::-1], earlier, traceback, run.trace_id
-        )
+        standstill = await problem_of_run(self._records, actor, run, rows)
+        if standstill:  # its actor is not asked, since activating it may be what crashes nodes
+            shown = _run(actor, run)
+            shown.problem = f"{standstill}; {shown.problem}".removesuffix("; ")
+        else:
+            shown = await self._as_of_now(actor, run)
+        return lite.GetRunResponse(shown, *values, steps[::-1], earlier, traceback, run.trace_id)
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
         """Cancel a workflow run that has not ended, or resume a run. Raises OrbitError.
@@ -255,7 +260,12 @@ class Runs(lite.RunsBase):
     async def queues(self) -> Sequence[dict[str, Any]]:
         """Return a dict for each queue of runs, with the fields of the message `RunQueue`. Raises OrbitError."""
         try:
-            self._queues = await list_queues(self._records, self._system.registry._workflows.queues)
+            queues = await list_queues(self._records, self._system.registry._workflows.queues)
+            busy = [queue for queue in queues if queue["depth"] or queue["running"]]
+            problems = await asyncio.gather(*(problem_of_queue(self._records, queue["name"]) for queue in busy))
+            for queue, problem in zip(busy, problems, strict=True):
+                queue["problem"] = problem
+            self._queues = queues
         finally:
             self._is_listing = False
         return self._queues

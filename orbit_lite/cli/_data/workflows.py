@@ -32,6 +32,8 @@ _MOST = (1 << 32) - 1
 _STATUSES = ("queued", "running", "waiting", "paused", "completed", "failed", "cancelled")
 #: Characters of a value that people get to see. --json has all of it.
 _LONGEST = 200
+#: Characters of a queue's problem, which ends with a command that must stay whole.
+_LONGEST_ADVICE = 4_000
 
 
 @click.group(short_help="Start, inspect and repair the runs of workflows.")
@@ -428,14 +430,18 @@ def list_queues(*, node: Remote, as_json: bool) -> None:
 
     found = _ask_runs(node, lambda stub: stub.list_queues(lite.ListQueuesRequest())).queues
     if as_json:
-        names = "name", "is_paused", "depth", "running", "oldest_wait_ms", "limits"
+        names = "name", "is_paused", "depth", "running", "oldest_wait_ms", "limits", "problem"
         print_json({"queues": [{name: getattr(one, name) for name in names} for one in found]})
         return
     rows = []
     for one in found:
         wait = duration(one.oldest_wait_ms / 1000) if one.depth else ""
-        rows.append((one.name, "paused" if one.is_paused else "open", one.depth, one.running, wait, one.limits))
+        status = "stuck" if one.problem else "open"
+        rows.append((one.name, "paused" if one.is_paused else status, one.depth, one.running, wait, one.limits))
     print_table(["queue", "status", ">depth", ">running", ">oldest wait", "limits"], rows, empty="no queue")
+    for queue in found:
+        if queue.problem:
+            click.echo(quote(f"{queue.name}: {queue.problem}", _LONGEST_ADVICE))
 
 
 @queues.command("pause", short_help="Let no run of a queue begin.")

@@ -5,13 +5,17 @@ from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import InvocationFailed, actor
+from orbit_lite import InvocationFailed, Queue, actor, workflow
+from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import Stage, current_call
 from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._runtime.futures import Batched
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
 from orbit_lite.model._retries import GIVEN_UP
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.node import NodeConfig
+from orbit_lite.node.settings._known_folders import crash_file
 from orbit_lite.testing import MemoryNode, virtual_time
 
 
@@ -133,3 +137,37 @@ async def test_attempts_that_only_wait_on_a_busy_node_are_not_lost(orbit_node, t
     lives = Lives(orbit_node, tmp_path)
     lives._ending = "slow"
     assert await asyncio.gather(*(lives.attempt() for _ in range(6))) == ["1"] * 6
+
+
+@virtual_time
+async def test_a_call_that_a_step_repeats_leaves_the_count_of_crashes_to_its_run(orbit_node, tmp_path):
+    lives = Lives(orbit_node, tmp_path)
+    await lives.lose("crash")
+    current_waits.set(waits := Waits("Job"))
+    with pytest.raises(InvocationFailed, match=GIVEN_UP):
+        await lives.attempt(Attempt.IF_DURABLE)  # here the run's node has survived, and counts nothing
+    assert await lives.attempt(Attempt.AGAIN) == "1"
+    waits.close()
+
+
+@virtual_time
+async def test_a_queue_is_never_a_suspect(orbit_node, tmp_path):
+    @actor("Mail")
+    class Mail:
+        @workflow(queue=Queue("mail", concurrency=1))
+        async def send(self) -> None: ...
+
+    orbit_node.register(Mail)
+    Lives(orbit_node, tmp_path)
+    queue = AddressableReference.of("orbit.Queue", "mail")
+    tick = InvocationRequest(queue, WORKFLOW, '["tick"]', call_id="c", attempt=Attempt.IF_DURABLE)
+    await orbit_node.system.handle(tick, source=None)
+    assert not (tmp_path / "attempts").exists()
+
+
+def test_a_node_without_a_data_folder_finds_its_own_file_again_and_starts_without_one(tmp_path, monkeypatch):
+    files = [crash_file(NodeConfig(port=port), shard) for port, shard in [(1, 0), (1, 0), (1, 1), (2, 0)]]
+    assert (files[0], len(set(files))) == (files[1], 3)
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "file"))
+    assert crash_file(NodeConfig(port=1), 0) is None

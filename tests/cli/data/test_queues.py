@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 
 import pytest
 
@@ -10,9 +11,11 @@ from orbit_lite._actors.queues import actor as queue_actor
 from orbit_lite._actors.queues import audit
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.scheduled.crashes import Crashes
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_lite.model.shards import shard_of
+from orbit_proto.orbit import lite
 
 pytestmark = pytest.mark.slow
 
@@ -165,3 +168,41 @@ async def test_a_paused_restore_holds_a_queue_on_another_shard(orbit, tmp_path):
         assert await figures() == (1, 0)
         await ask("resume", "-e", node.url)
         await until(lambda: has(0, 1))
+
+
+@actor("Digest")
+class Digest:
+    @workflow(queue=Queue("digests", rate="1/1h"))
+    async def send(self) -> None:
+        await self.context.sleep("1h")
+
+
+@pytest.mark.parametrize("state", ["rests", "is parked"])
+async def test_a_run_and_a_queue_whose_call_stands_still_name_the_command_that_mends_it(orbit, state):
+    async with OrbitNode(port=0, actors=[Digest]) as node:
+        records = node.actors.transactions.records
+
+        async def ask(*words):
+            found = await asyncio.to_thread(orbit, *words[:2], "-e", node.url, *words[2:])
+            assert found.status == 0, found.err
+            return found.out
+
+        async def shows_stopped(owner, name, *words):
+            """Stop a call, and return whether a command says so. A busy actor may have replaced the call by then."""
+            for call in await records._store.read(lambda saved: saved.calls_of(owner, name)):
+                at = records.now() + 600_000 if state == "rests" else 0
+                problem = Crashes(6, is_resting=True).write("")
+                await records.update(lite.RecordedCallUpdate(call.number, call.due_ms, at_ms=at, problem=problem))
+            return f"the call that moves it on {state}" in await ask(*words)
+
+        for id in "12":
+            await ask("workflows", "start", "--id", id, "--key-kind", "int64", "--", "Digest", "-7", "send")
+        show = ("workflows", "show", "--key-kind", "int64", "--", "Digest", "-7")
+        for case in [
+            ("orbit.Queue:s:digests", "tick", "queues", "list"),
+            ("orbit.Queue:s:digests", "tick", *show, "2"),
+            ("Digest:l:-7", "workflow 1", *show, "1"),
+        ]:
+            await until(lambda case=case: shows_stopped(*case))
+            await ask(*shlex.split((await ask(*case[2:])).split("`")[1])[1:])
+            assert "moves it on" not in await ask(*case[2:])

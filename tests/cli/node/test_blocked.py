@@ -218,11 +218,11 @@ async def test_a_scheduled_call_that_crashes_is_parked_and_the_one_beside_it_goe
     async with await cluster.form(1) as client:
         await call(client, "innocent", "plan", "wait")
         await call(client, "guilty", "plan", "crash")
-    await cluster.until(lambda: len(cluster.exits) == 2)
+    await cluster.until(lambda: len(cluster.exits) == 3)
     async with OrbitClient(cluster.url()) as client:
         [problem] = await cluster.until(lambda: call(client, "guilty", "parked"))
         assert "has blocked or ended node (default:n0)" in problem
-        assert len(cluster.runs("crash")) == 2
+        assert len(cluster.runs("crash")) == 3
         cluster.go()
         await cluster.until(lambda: call(client, "innocent", "value"))
         assert (await cluster.ask("actors", "retry", "Job", "guilty", "crash")).status == 0

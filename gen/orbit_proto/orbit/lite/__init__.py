@@ -4627,6 +4627,9 @@ class RunQueue(_orbit.Message):
     missing_types: list[str] = _orbit.field(7, 'string')
     """The actor types that no node hosts, although runs of them hold slots."""
 
+    problem: str = _orbit.field(8, 'string')
+    """Why the queue stands still, with the command that mends it. Empty if it does not."""
+
 
 @_orbit.message('orbit.lite.ChangeQueueRequest')
 class ChangeQueueRequest(_orbit.Message):

@@ -99,13 +99,18 @@ def _as_parent(host: RunWriter, run: RunRow, child: ChildRun) -> Parent:
 # ---------------------------------------------------------------- from a child to its parents
 
 
+def parent_call_name(signal: str) -> str:
+    """Return the name of the scheduled call that takes a child run's news to the parent that waits for `signal`."""
+    return f"parent of {signal.removeprefix(CHILD)}"
+
+
 def tell_parents(host: RunWriter, run: RunRow, parents: Sequence[Parent]) -> None:
     """Schedule a signal to each parent of a run. Call it in a turn.
 
     If the run has ended, the signal carries its outcome. Otherwise it makes the parent check on its children.
     """
     for parent in parents:
-        name = f"parent of {parent.signal.removeprefix(CHILD)}"
+        name = parent_call_name(parent.signal)
         actor = actor_from_text(parent.actor)
         if run.status in ENDED:
             host.schedule(name, host.now(), "signal", parent.run, parent.signal, cast(Json, run.view()), to=actor)

@@ -18,7 +18,7 @@ from orbit_lite._actors.runs.spaces import open_runs
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite.errors import OrbitError
 
-_CALL_NAME: Final = "signals of workflows"
+INBOX_CALL: Final = "signals of workflows"
 #: Milliseconds until the scheduled call is due.
 _CALL_DELAY: Final = 1_000
 #: Runs to which one turn gives signals.
@@ -55,7 +55,7 @@ class Inbox:
         if not open_runs(host.turns):
             host.turns.admit()
             return
-        host.schedule(_CALL_NAME, signal.at + _CALL_DELAY, "inbox")
+        host.schedule(INBOX_CALL, signal.at + _CALL_DELAY, "inbox")
         host.rows.send(signal)
         host.loop.call_soon_threadsafe(self._empty_soon, context=Context())
 
@@ -81,10 +81,10 @@ class Inbox:
             if self._on_copy is not None:
                 await self._on_copy(run_id, name)
         if host.rows.inbox:
-            host.schedule(_CALL_NAME, host.now() + _CALL_DELAY, "inbox")
+            host.schedule(INBOX_CALL, host.now() + _CALL_DELAY, "inbox")
             self._empty_soon()
         else:
-            host.unschedule(_CALL_NAME)
+            host.unschedule(INBOX_CALL)
 
     def close(self) -> None:
         """Drop the callback `on_copy`. This breaks a reference cycle, so that the activation is freed at once."""

@@ -23,7 +23,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import ChangeSet, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 
-_NAME: Final = "workflow stop "
+STOP_CALL: Final = "workflow stop "
 #: Milliseconds until the scheduled call of a stop is due, which matters only after a crash.
 _DELAY: Final = 5_000
 #: Seconds before a failed turn is repeated.
@@ -63,7 +63,7 @@ class Stops:
     def call_for(self, stop: Stop) -> LaterCall:
         """Build the scheduled call that stores a run's cancellation or termination until it is applied."""
         host = self._host
-        return LaterCall(_NAME + stop.run_id, host.reference, WORKFLOW, saved_stop_text(stop), host.now() + _DELAY)
+        return LaterCall(STOP_CALL + stop.run_id, host.reference, WORKFLOW, saved_stop_text(stop), host.now() + _DELAY)
 
     async def save(self, stop: Stop) -> None:
         """Save a cancellation or termination without waiting for the run's actor. Raises OrbitError."""
@@ -81,7 +81,7 @@ class Stops:
         An earlier activation of the actor may have saved it, so the store is searched too. Call this in a turn.
         """
         host = self._host
-        read_calls = partial(host.records.recorded, host.reference, _NAME + run_id)
+        read_calls = partial(host.records.recorded, host.reference, STOP_CALL + run_id)
         if run_id not in self.pending and await read_calls():
             await host.saved()  # a commit that is under way may delete the call
             for recorded in await read_calls():
@@ -118,7 +118,7 @@ class Stops:
     async def _exchange(self, stop: Stop, _: ActorCall) -> None:
         await self._apply(stop)
         if self.pending[stop.run_id] is stop:
-            self._host.unschedule(_NAME + stop.run_id)
+            self._host.unschedule(STOP_CALL + stop.run_id)
 
     def close(self) -> None:
         """Drop the callbacks. This ends a reference cycle, so that the activation is freed at once."""

@@ -282,7 +282,7 @@ function waiting(state) {
   for (const call of state.recorded) {
     const what = `${call.target} ${call.purpose || call.method}`;
     const repeats = call.every ? `, every ${call.every}` : "";
-    if (call.at) rows.push(`${what}: next at ${moment(call.at * 1000, state.at * 1000)}${repeats}`);
+    if (call.at) rows.push(`${what}: next at ${moment(call.at * 1000, state.at * 1000)}${repeats}${call.problem ? `: ${call.problem}` : ""}`);
     else if (call.at === 0) rows.push(what);
     else if (call.purpose) rows.push(`${call.target} waits for an operator: ${call.problem}`);
     else rows.push(`${what}: waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}`);
@@ -292,7 +292,7 @@ function waiting(state) {
   if (state.waiting_count === null) rows.push(`${count(state.recorded_count, "scheduled call", "scheduled calls")} in all, including one to delete each ended run`);
   const queues = (state.queues ?? []).filter(queue => queue.depth || queue.running || queue.is_paused).map(queue => {
     const oldest = queue.depth ? `, the oldest for ${span(Math.round(queue.oldest_wait_ms / 1000))}` : "";
-    return `Queue ${queue.name}${queue.is_paused ? " is paused" : ""}: ${whole.format(queue.running)} running, ${whole.format(queue.depth)} queued${oldest}`;
+    return `Queue ${queue.name}${queue.is_paused ? " is paused" : ""}: ${whole.format(queue.running)} running, ${whole.format(queue.depth)} queued${oldest}${queue.problem ? `: ${queue.problem}` : ""}`;
   });
   return [...queues, ...rows];
 }
