@@ -6,9 +6,11 @@ A node has one `Hosting` for each of its shards.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from orbit_lite._actors.calls.probation import Probation
@@ -28,6 +30,7 @@ from orbit_lite.node._launchers import KnownLaunchers
 from orbit_lite.node._local import IDS_TAG, Peers
 from orbit_lite.node._lost_runs import own_recoveries_part
 from orbit_lite.node.parts import Part
+from orbit_lite.node.settings._known_folders import crash_file
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.rpc_config import toward_nodes
@@ -53,6 +56,8 @@ from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.telemetry import GRPC, Sample
 
 __all__ = ["GrpcHosting", "Hosting", "make_pool", "make_protection"]
+
+_log = logging.getLogger("orbit_lite.node")
 
 #: Methods that nodes of other clusters may call.
 _FOR_ALL = "/orbit.transactions.TransactionService/"
@@ -121,6 +126,7 @@ class Hosting:
             call is not retried; see `Probation`.
         count: the number of shards of the node.
         system: the class of the actor system.
+        spare_file: the file for `Probation`, if the node has no data folder.
     """
 
     def __init__(
@@ -138,6 +144,7 @@ class Hosting:
         ask_verdict: Callable[[NodeId, str, str], Awaitable[bool | None]],
         count: int = 1,
         system: type[ActorSystem] = ActorSystem,
+        spare_file: Path | None = None,
     ) -> None:
         self.peers, self.count = peers, count
         actors = self.actors = traced(system, config.trace_ratio)(
@@ -153,7 +160,7 @@ class Hosting:
         )
         actors._shared.threads.node_address = NodeAddress
         peers.on_gone = actors._retry_now
-        file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
+        file = spare_file if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
         runs = actors._workflows.engine.telemetry = Telemetry(config.trace_ratio)
 
@@ -222,6 +229,8 @@ class GrpcHosting(Hosting):
             coordinators=TransactionPeers(peers, pool, is_outside=self._is_partner),
             ask_verdict=self._ask_verdict,
         )
+        if config.data_dir is None and (has_directory or config.directory or config.state):
+            options["spare_file"] = crash_file(config, split_shard(shard)[1])
         super().__init__(shard, config, directory=routes, members=directory.members, pool=pool, count=count, **options)
         self._config = config
         self.actors._ownership.is_cut_off = is_cut_off
@@ -231,6 +240,8 @@ class GrpcHosting(Hosting):
                 config.cluster_id, self.actors.transactions.records
             )
         self._pool = pool
+        if protection.credentials is not None:
+            self._explain_plain_partners(warns=shard == node_of(shard))
         self._protection = protection
         self.actors._shared.threads.node_address = self._address
         self._server: Server | None = None
@@ -243,6 +254,7 @@ class GrpcHosting(Hosting):
         caller = None if protection.guard is None else partial(self._caller, protection.guard)
         self._coordination = TransactionsService(transactions, allow, routes.locate, caller=caller)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
+        self._connections._backoff = pool.policy.failover
         self._members = directory.members
         self.actors._workflows.engine.runners.others = RunnerPeers(
             shard,
@@ -283,6 +295,22 @@ class GrpcHosting(Hosting):
     def in_flight(self) -> int:
         """The number of actor calls and unary gRPC calls that are in progress."""
         return self.actors.in_flight + self._connections.in_flight
+
+    def _explain_plain_partners(self, *, warns: bool) -> None:
+        """Make failed handshakes with partners at `http://` say why this node, which has certificates, has used TLS.
+
+        Such an address is not refused: it works if the partner has certificates, too.
+        """
+        credentials = self._pool.credentials
+        for partner, url in self._config.partners.items():
+            if url.startswith("http://"):
+                advice = (
+                    f"partner {partner} is listed at {url}, but a node with certificates calls only with TLS. If the "
+                    "partner has TLS, write https://. Orbit-RS has none, and needs a cluster formed with --insecure"
+                )
+                credentials._handshake_advice[credentials.endpoint(url).url] = advice
+                if warns:
+                    _log.warning(advice)  # as the format, so that the log takes no partner for a repeat of another
 
     def _is_partner(self, node_id: NodeId) -> bool:
         """Return whether a node is listed in the setting `partners`, and is not a member of this cluster.

@@ -42,6 +42,7 @@ class Credentials:
             self.tls._note_client()
         self._is_given = ssl is not None
         self._warned: set[Endpoint] = set()
+        self._handshake_advice: dict[str, str] = {}  # by URL, what to add to the error of a failed handshake
         self.proxy = proxy
         self._proxy = proxy_of(proxy, os.environ)
 

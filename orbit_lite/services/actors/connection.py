@@ -4,7 +4,8 @@ One OpenStream carries any number of invocations at once. Each runs in a task of
 done. So answers leave in any order; the caller matches them by message_id. Three rules keep a stream bounded:
 
 - Every invocation holds a slot until its answer reaches the transport. When all slots are taken, we read no further
-  message, flow control fills up, and the peer waits: neither requests nor answers pile up.
+  message, flow control fills up, and the peer waits: neither requests nor answers pile up. An invocation that waits for
+  a retry gives its slot back, and counts against `_MAX_WAITING_BYTES` instead.
 - The reader itself sends the answers to all other messages, before it reads on.
 - When the peer vanishes, we cancel its invocations and wait for them to finish: nobody is left to get their answers.
 
@@ -28,6 +29,7 @@ from typing import Any, cast
 from orbit_lite._compat import old_calls
 from orbit_lite._runtime.futures import settle
 from orbit_lite.background import create_task
+from orbit_lite.backoff import Backoff
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
 from orbit_lite.converters._stream import ORBIT_RS_LIMIT, read_request, with_id, write_content, write_route
 from orbit_lite.converters.presence import fields, int64
@@ -58,6 +60,7 @@ from orbit_lite.model import (
 from orbit_lite.rpc import Internal, ResourceExhausted, current_call
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
+from orbit_lite.services.actors._retrying import StreamRetries
 from orbit_lite.services.actors.invocation_errors import write_error
 from orbit_lite.services.callers import AllowCall, check_invocation
 from orbit_proto.orbit.shared import (
@@ -75,6 +78,13 @@ OPEN_STREAM = "/orbit.shared.ConnectionService/OpenStream"
 
 #: Seconds allowed for flushing the answers of invocations that a drain cancels.
 FLUSH_GRACE = 1.0
+
+#: The memory for the invocations of all streams that have given back their slots. Further invocations keep theirs.
+_MAX_WAITING_BYTES = 128 << 20
+#: The memory of a waiting invocation, without its arguments.
+_INVOCATION_BYTES = 8 << 10
+#: For speed: a global is faster to read than a member of an enum.
+_REROUTED = InvocationReason.REROUTED
 
 
 class OrbitConnectionService(ConnectionServiceBase):
@@ -110,6 +120,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         self._passing = cast(PassingHandler, handler) if hasattr(type(handler), "run_at_once") else None
         self._relay = relay
         self._streams: set[_ServerStream] = set()
+        self._backoff: Backoff | None = None  # a node sets it, in order to retry for its callers
+        self._waiting_bytes = 0
 
     @property
     def in_flight(self) -> int:
@@ -198,6 +210,11 @@ class _ServerStream:
         self._stream = stream
         stream.may_be_left = True
         self._places = asyncio.Semaphore(service.max_concurrent)
+        self._without_slot: dict[object, int] = {}  # the bytes of invocations, by their tasks
+        self._run_for_caller = service.run
+        if service._backoff is not None:
+            retries = StreamRetries(service.run, service._backoff, self._free_slot, lambda: service.is_draining)
+            self._run_for_caller = retries.run
         self._sending = asyncio.Lock()
         self._is_tonic = "tonic/" in (stream.user_agent or "")
         # Any other kind of call may have listeners or a codec, which expect a MessageProto.
@@ -304,8 +321,10 @@ class _ServerStream:
 
     async def _serve(self, message: Message, request: InvocationRequest) -> None:
         content: Content
+        is_forwarded = message.attempts or request.reason is _REROUTED  # then an earlier node or its caller retries
+        run = self._service.run if is_forwarded else self._run_for_caller
         try:
-            content = InvocationResponse(await self._service.run(message, request))
+            content = InvocationResponse(await run(message, request))
         except asyncio.CancelledError as error:
             if self._over.done():
                 raise
@@ -320,8 +339,20 @@ class _ServerStream:
         if len(self.running) == 1 and not self._over.done():
             self._stream.may_be_left = True  # the client may leave before `_served` has its turn
 
+    def _free_slot(self, request: InvocationRequest) -> None:
+        """Give back the slot of the current task's invocation, so that its wait holds up no call of another actor."""
+        task = asyncio.current_task()
+        size = _INVOCATION_BYTES + len(request.arguments)
+        if task not in self._without_slot and self._service._waiting_bytes + size <= _MAX_WAITING_BYTES:
+            self._without_slot[task] = size
+            self._service._waiting_bytes += size
+            self._places.release()
+
     def _served(self, task: asyncio.Task[None]) -> None:
-        self._places.release()
+        if task in self._without_slot:
+            self._service._waiting_bytes -= self._without_slot.pop(task)
+        else:
+            self._places.release()
         self.running.discard(task)
         if not self._over.done():  # else the client has abandoned these calls
             self._stream.may_be_left = not self.running

@@ -87,7 +87,7 @@ class Sleeper:
 
 
 @pytest.mark.parametrize("store", ["raft", "postgres"])
-def test_a_job_that_is_killed_ten_times_stops_no_other_work(store, start, orbit, request, tmp_path, reserve_port):
+def test_a_job_that_is_killed_ten_times_stops_no_other_work(store, *, start, orbit, request, tmp_path, reserve_port):
     (tmp_path / "shop.py").write_text(SHOP, encoding="utf-8")
     place = ["--data-dir", tmp_path / "data"]
     if store == "postgres":

@@ -232,3 +232,16 @@ async def test_a_node_with_a_data_dir_acknowledges_only_what_it_saves(rust, tmp_
     for count in (1, 2):
         async with node_beside(rust, data_dir=tmp_path, actors=[Order]) as node:
             assert await node.actor(Order, "1").add() == count
+
+
+@pytest.mark.slow
+async def test_a_node_with_certificates_says_why_it_cannot_call_a_partner_without_tls(rust, tmp_path, caplog):
+    pytest.importorskip("cryptography")
+    cause = f"partner (default:rust) is listed at {rust.url}, but a node with certificates calls only with TLS"
+    async with node_beside(rust, data_dir=tmp_path, new_cluster=True, secure=True) as node:
+        assert cause in caplog.text
+        with pytest.raises(OrbitError) as failure:
+            await node.actor(Remote, 7).length("abc")
+        assert cause in failure.value.message
+        async with OrbitClient(rust.url) as client:  # as the guide advises
+            assert await client.actor(Remote, 7).length("abc") == 3

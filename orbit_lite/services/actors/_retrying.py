@@ -1,0 +1,168 @@
+"""Retries the calls on one actor stream in place of their caller, since Orbit-RS's client never repeats a call.
+
+When a call is refused, its actor gets a *line*. All refused and all new calls of that actor wait there, in the order in
+which they came. After a pause, only the first call is tried. Once a call gets through, the others follow. Calls of
+other actors never meet the line.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import insort
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from typing import Final
+
+from orbit_lite._actors.calls.attempts import retry
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, Message
+from orbit_lite.model._retries import Caller, Retries
+
+#: Seconds after its arrival until which a call is retried. Orbit-RS's client waits 30 s for the result.
+_PATIENCE: Final = 25.0
+#: Seconds after which an attempt without an answer lets the next calls follow: its method may be waiting for them.
+_HEAD_START: Final = 1.0
+#: Calls of one line that are under way at once. A whole line might not fit into its actor's mailbox.
+_AT_ONCE: Final = 64
+
+
+class _Line:
+    """The calls that wait for one actor, by the numbers of their arrival.
+
+    Attributes:
+        refusal: the last error that said that a call did not run.
+        numbers: the calls that have not got through yet, sorted.
+        calls: how many unanswered calls have used the line.
+    """
+
+    def __init__(self, refusal: OrbitError) -> None:
+        self.refusal = refusal
+        self.calls = 0
+        self.numbers: list[int] = []
+        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self._allowed = 1  # how many of the first calls may be under way; 0 during a pause
+
+    def pause(self, seconds: float) -> None:
+        """Let no call begin for `seconds`, and then only the first. A pause that has begun is not extended."""
+        if self._allowed:
+            self._allowed = 0
+            asyncio.get_running_loop().call_later(seconds, self._allow, 1)
+
+    async def wait(self, number: int, deadline: float) -> None:
+        """Wait until a call may begin; `leave` must follow. Raises the last refusal at the `deadline`."""
+        loop = asyncio.get_running_loop()
+        if not self.numbers or number > self.numbers[-1] or number not in self.numbers:
+            insort(self.numbers, number)
+        self._waiting[number] = loop.create_future()
+        loop.call_soon(self._wake)  # not at once, or it would overtake calls that were just woken
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._waiting[number]
+        except TimeoutError:
+            raise copy(self.refusal) from None
+        finally:
+            del self._waiting[number]
+
+    def leave(self, number: int, *, is_through: bool) -> None:
+        """Take a call out of the line, if it is there. `is_through` says that its last attempt was not refused."""
+        with suppress(ValueError):
+            self.numbers.remove(number)
+            self._allow(_AT_ONCE if is_through and self._allowed else self._allowed)
+
+    def _allow(self, count: int) -> None:
+        self._allowed = count
+        self._wake()
+
+    def _wake(self) -> None:
+        for number in self.numbers[: self._allowed]:
+            turn = self._waiting.get(number)
+            if turn is not None and not turn.done():
+                turn.set_result(None)
+
+
+class StreamRetries:
+    """Runs the calls of one stream, and retries those that certainly did not run, by the rules of `OrbitClient`.
+
+    Args:
+        send: makes one attempt.
+        backoff: the pauses between attempts.
+        on_wait: called in the task of a call, whenever the call is about to wait.
+        is_draining: returns whether this node is stopping. Then no further retry is planned.
+    """
+
+    def __init__(
+        self,
+        send: Callable[[Message, InvocationRequest], Awaitable[JsonText]],
+        backoff: Backoff,
+        on_wait: Callable[[InvocationRequest], None],
+        is_draining: Callable[[], bool],
+    ) -> None:
+        self._send = send
+        self._backoff = backoff
+        self._on_wait = on_wait
+        self._is_draining = is_draining
+        self._loop = asyncio.get_running_loop()
+        self._arrived = 0
+        self._lines: dict[AddressableReference, _Line] = {}
+
+    async def run(self, message: Message, request: InvocationRequest) -> JsonText:
+        """Return the result of a call, or raise its last error."""
+        self._arrived += 1
+        number = self._arrived
+        deadline = self._loop.time() + _PATIENCE
+        if self._lines and request.reference in self._lines and self._lines[request.reference].numbers:
+            return await self._run_in_line(message, request, number, deadline, None)
+        try:
+            return await self._send(message, request)
+        except OrbitError as error:
+            if error.executed is not Executed.NO:
+                raise
+            return await self._run_in_line(message, request, number, deadline, error)
+
+    async def _run_in_line(
+        self, message: Message, request: InvocationRequest, number: int, deadline: float, refusal: OrbitError | None
+    ) -> JsonText:
+        """Run a call whose first attempt has met `refusal`, or a new call whose actor has a line."""
+        if refusal is not None:
+            self._lines.setdefault(request.reference, _Line(refusal))
+        line = self._lines[request.reference]
+        retries = Retries(Caller.CLIENT, self._backoff, deadline)
+        let_others_follow = partial(line.leave, number, is_through=True)
+
+        async def attempt(pause: float) -> JsonText:
+            if pause:
+                line.pause(pause)
+            self._on_wait(request)
+            await line.wait(number, deadline)
+            if self._is_draining():
+                retries.backoff = None
+            timer = self._loop.call_later(_HEAD_START, let_others_follow)
+            try:
+                result = await self._send(message, request)
+            except OrbitError as error:
+                if error.executed is Executed.NO and error.retryable:
+                    line.refusal = error
+                else:
+                    let_others_follow()
+                raise
+            finally:
+                timer.cancel()
+            let_others_follow()
+            return result
+
+        line.calls += 1
+        try:
+            if refusal is None:
+                try:
+                    return await attempt(0.0)
+                except OrbitError as error:
+                    refusal = error
+            return await retry(refusal, retries, attempt)
+        finally:
+            line.leave(number, is_through=False)
+            line.calls -= 1
+            if not line.calls:
+                del self._lines[request.reference]
