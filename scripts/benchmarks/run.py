@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -22,6 +23,11 @@ FLOOR = "asyncio echo"
 WARM_UP_PYPY, WARM_UP = 4.0, 0.3
 #: Further seconds in which PyPy compiles the long path of a commit.
 COMPILING = 60.0
+#: PyPy compiles a function after 1,619 calls. So a cost may stand still before this many calls, and yet fall later.
+FEWEST_CALLS = 3000
+#: A cost is steady after this many rounds of a second in a row, of which none is below FALL times the lowest before it.
+STEADY_ROUNDS = 4
+FALL = 0.95
 
 
 @dataclass(slots=True)
@@ -65,6 +71,24 @@ class Run:
         if self.quick:
             return self.seconds * (4 if contender.pypy else 1)
         return WARM_UP_PYPY if contender.pypy else WARM_UP
+
+    def warm_until_steady(self, contender: Contender, work: Callable[[float], dict[str, float]]) -> None:
+        """Repeat the work until its CPU for a call no longer falls. Without a compiler, one short round is enough.
+
+        Args:
+            work: works for the given seconds, and returns the figures of a `Pair`.
+        """
+        if not self.must_compile(contender):
+            work(self.warm_up(contender))
+            return
+        lowest = math.inf
+        calls = 0.0
+        steady_rounds = 0
+        while calls < FEWEST_CALLS or steady_rounds < STEADY_ROUNDS:
+            figures = work(1.0)
+            calls += figures["calls"]
+            steady_rounds = 0 if figures["cpu_us"] < FALL * lowest else steady_rounds + 1
+            lowest = min(lowest, figures["cpu_us"])
 
     def must_compile(self, contender: Contender) -> bool:
         """Return whether the contender's nodes need COMPILING seconds of work before they reach their speed."""

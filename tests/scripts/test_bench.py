@@ -360,6 +360,18 @@ def test_a_quick_run_fills_the_comparisons_with_orbit_rs_and_of_interpreters():
         assert len(re.findall(r"\d\** \| \**[\d.,e-]+\** \|$", table, re.MULTILINE)) == count
 
 
+@pytest.mark.parametrize(
+    ("calls", "costs"),
+    [(10_000, [80, 40, 41, 30, 20, 21, 19.5, 25, 20]), (400, [80, 80, 80, 80, 80, 80, 30, 30, 30, 30, 30])],
+    ids=["a falling cost", "few calls"],
+)
+def test_pypy_is_warmed_until_its_cost_is_steady(calls, costs):
+    rounds = iter(costs)
+    pypy = Contender(OURS, OURS, pypy=True)
+    Run((pypy,)).warm_until_steady(pypy, lambda _: {"calls": calls, "cpu_us": next(rounds)})
+    assert list(rounds) == []
+
+
 def test_a_figure_that_misses_its_expectation_is_bold():
     run = Run((Contender(OURS, OURS),))
     for row in expectations.EXPECTATIONS:

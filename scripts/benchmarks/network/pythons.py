@@ -58,7 +58,7 @@ def measure_channels(run: Run, case: str, variables: dict[str, str]) -> None:
     pairs = {contender: Pair(contender, variables=variables) for contender in contenders}
     try:
         for contender, pair in pairs.items():
-            pair.dial(1, run.warm_up(contender), resume=False)
+            run.warm_until_steady(contender, partial(pair.dial, 1, resume=False))
         for _, contender in run.interleaved(contenders):
             run.results.add(SCENARIO, case, contender.name, pairs[contender].dial(1, run.seconds, resume=False))
     finally:

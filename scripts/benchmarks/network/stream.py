@@ -23,7 +23,10 @@ def measure(run: Run, contender: Contender, repeat: int, scenario: str = "stream
     pair = run.pair(contender)
     pair.connect()
     try:
-        pair.chat(run.warm_up(contender) if repeat == 0 else run.seconds / 5)
+        if repeat == 0:
+            run.warm_until_steady(contender, pair.chat)
+        else:
+            pair.chat(run.seconds / 5)
         run.results.add(scenario, case, contender.name, pair.chat(run.seconds))
     finally:
         pair.close()

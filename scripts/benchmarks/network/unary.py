@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from benchmarks.processes import Contender, Pair
 from benchmarks.run import Run, Step
@@ -59,7 +60,10 @@ def measured(
         pair = run.pair(contender)
         pair.connect(connections, pool=in_flight if pooled else None)
         try:
-            pair.run(work, in_flight, run.warm_up(contender) if repeat == 0 else run.seconds / 5, size)
+            if repeat == 0:
+                run.warm_until_steady(contender, partial(pair.run, work, in_flight, size=size))
+            else:
+                pair.run(work, in_flight, run.seconds / 5, size)
             if pooled:
                 ramp_up(pair, work, in_flight, connections)
             found = pair.run(work, in_flight, run.seconds, size)
