@@ -488,6 +488,14 @@ def coverage(session: nox.Session) -> None:
 
 
 @nox.session
+def scenarios(session: nox.Session) -> None:
+    """Run every scenario of scripts/bench with --quick, several at a time; `-- -k raft` runs only that scenario."""
+    session.install(".[testing]", *groups("test", "peers", "bench"))
+    in_workers = ("-n", "auto", "--dist", "worksteal")
+    session.run("pytest", *in_workers, "--durations=10", "tests/scripts/test_scenarios.py", *session.posargs)
+
+
+@nox.session
 def bench(session: nox.Session) -> None:
     """Test the scenarios of scripts/bench, and run it with all its peers: `nox -s bench -- --quick`."""
     session.install(".[testing]", *groups("test", "peers", "bench"))

@@ -216,7 +216,8 @@ def main() -> int:
     everything = summary.SCENARIOS if options.markdown else list(SCENARIOS)
     if options.markdown and not options.case:
         run.cases = summary.FAULTS
-    busy_before, status = busy_cores(), 0
+    busy_before = None if run.quick else busy_cores()
+    status = 0
     try:
         measure(run, options.scenario or everything, console)
     except SideFailed as error:

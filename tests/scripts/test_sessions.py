@@ -118,7 +118,7 @@ def test_ci_calls_those_sessions(sessions, tmp_path):
     full = (ROOT / ".ci/full").read_text(encoding="utf-8")
     in_full = set(re.search(r"^parts=\((.*)\)", full, re.MULTILINE)[1].split())
     assert {*IN_GATE} <= in_gate <= sessions.keys()
-    assert {*IN_FULL, "interop"} <= in_full <= sessions.keys()
+    assert {*IN_FULL, "interop", "scenarios"} <= in_full <= sessions.keys()
     assert in_gate.isdisjoint(in_full)
 
 
