@@ -12,7 +12,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import FrameType
 from typing import Any, Final
 
@@ -50,6 +50,12 @@ def handling(numbers: Iterable[int], handle: Callable[[int, FrameType | None], o
             installed.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
             installed.enter_context(_undone_in_children(number, before))
         yield
+
+
+def surviving_hang_up() -> AbstractContextManager[None]:
+    """Keep SIGHUP from ending the process during the block. A handler that the program has installed stays."""
+    fatal = [number for number in HANG_UP if signal.getsignal(number) == signal.SIG_DFL]
+    return handling(fatal, lambda *_: None)  # the programs that this process starts would inherit SIG_IGN
 
 
 @contextmanager

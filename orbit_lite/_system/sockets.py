@@ -94,6 +94,15 @@ def check_unshadowed(family: socket.AddressFamily, address: Any) -> None:
                 raise
 
 
+def has_listener(family: socket.AddressFamily, address: Any) -> bool:
+    """Return whether a socket listens at this address, even one that is willing to share its port."""
+    try:
+        bound_socket(family, address).close()
+    except OSError as error:
+        return is_port_taken(error)
+    return False
+
+
 def is_port_taken(error: BaseException | None) -> bool:
     """Return whether a bind has failed because another program has the port, or Windows has set it aside."""
     is_set_aside = IS_WINDOWS and isinstance(error, PermissionError)

@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import ExitStack, suppress
+from functools import partial
 from multiprocessing.connection import wait
 from multiprocessing.context import BaseContext
 from multiprocessing.process import BaseProcess
@@ -30,8 +31,8 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite._runtime.host import need_threads
 from orbit_lite._system import PATIENCE
 from orbit_lite._system.processes import START_METHOD
-from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop
-from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket, check_unshadowed
+from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop, surviving_hang_up
+from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket, check_unshadowed, has_listener
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.rpc.link.sockets import keep_from_children
@@ -84,6 +85,8 @@ class Worker:
 
 
 Main = Callable[[Worker], Coroutine[Any, Any, None]]
+#: What a worker process runs. It gets the worker, and its pipe to the parent.
+_Entry = Callable[[Worker, "_ConnectionBase[bytes, bytes]"], None]
 
 
 def run_workers(
@@ -97,6 +100,9 @@ def run_workers(
     start_method: str | None = None,
 ) -> None:
     """Run `main(worker)` in `workers` processes until SIGTERM or SIGINT, and return when all of them have ended.
+
+    On Linux, another program that uses SO_REUSEPORT may serve the port already. Then both get connections, and a warning
+    is logged. SIGHUP is ignored, unless the program handles it.
 
     Args:
         host: None listens on all IPv4 interfaces.
@@ -125,7 +131,7 @@ def run_workers(
         if on_bound is not None:
             on_bound(bound)
         context = multiprocessing.get_context(start_method or START_METHOD)
-        _Supervisor(main, workers, reserved, grace, context).run()
+        _Supervisor(partial(_run_main, main, grace), workers, reserved, grace, context).run()
 
 
 def _bind(host: str | None, port: int) -> socket.socket:
@@ -143,11 +149,14 @@ def _bind(host: str | None, port: int) -> socket.socket:
             flags=socket.AI_PASSIVE,
         )[0]
         check_unshadowed(family, address)
+        is_shared = BALANCES_PORTS and has_listener(family, address)
         with ExitStack() as undo:
             sock = undo.enter_context(bound_socket(family, address, reuse_port=BALANCES_PORTS))
             if not BALANCES_PORTS:
                 sock.listen(socket.SOMAXCONN)
             undo.pop_all()
+        if is_shared:
+            log.warning("another program serves port %d, too: it gets some of the connections until it stops", port)
         return sock
     except OSError as error:
         raise IoError(f"cannot listen on {host or '*'}:{port}: {error.strerror or error}") from error
@@ -176,8 +185,10 @@ class _Place:
 
 
 class _Supervisor:
-    def __init__(self, main: Main, workers: int, reserved: socket.socket, grace: float, context: BaseContext) -> None:
-        self._main = main
+    def __init__(
+        self, entry: _Entry, workers: int, reserved: socket.socket, grace: float, context: BaseContext
+    ) -> None:
+        self._entry = entry
         self._reserved = reserved
         self._grace = grace
         self._context = context
@@ -188,7 +199,7 @@ class _Supervisor:
     def run(self) -> None:
         """Keep the workers running until a signal arrives, then end them."""
         try:
-            with handling((*TERMINATE, signal.SIGINT), self._signalled):
+            with surviving_hang_up(), handling((*TERMINATE, signal.SIGINT), self._signalled):
                 while self._stop is None:
                     self._start_due()
                     self._wait(min((place.next_start for place in self._places if not place.process), default=None))
@@ -208,10 +219,13 @@ class _Supervisor:
     def _wait(self, until: float | None) -> None:
         """Wait until a worker ends, a signal arrives, or the given time."""
         timeout = LOOK_AGAIN if until is None else min(LOOK_AGAIN, max(0.0, until - time.monotonic()))
-        running = [place.process.sentinel for place in self._places if place.process is not None]
         with suppress(InterruptedError):  # Windows raises it after Ctrl-C
-            if self._wake in wait([self._wake, *running], min(timeout, PATIENCE or timeout)):
+            if self._wake in wait([self._wake, *self._watched()], min(timeout, PATIENCE or timeout)):
                 self._wake.recv_bytes()
+
+    def _watched(self) -> list[Any]:
+        """Return the objects that end `_wait` when they are ready."""
+        return [place.process.sentinel for place in self._places if place.process is not None]
 
     def _start_due(self) -> None:
         now = time.monotonic()
@@ -228,7 +242,7 @@ class _Supervisor:
         if BALANCES_PORTS:
             address = self._reserved.getsockname()
             sock = bound_socket(sock.family, address, reuse_port=True)
-        theirs, ours = multiprocessing.Pipe(duplex=False)
+        theirs, ours = multiprocessing.Pipe()
         # A forked child has copies of everything open here. It must close its copies of the pipes: otherwise its
         # siblings would not notice the parent's death.
         copies: list[Any] = []
@@ -238,8 +252,8 @@ class _Supervisor:
         try:
             process = self._context.Process(  # type: ignore[attr-defined]  # only BaseContext lacks it
                 target=_work,
-                args=(self._main, place.index, sock, theirs),
-                kwargs={"copies": copies, "grace": self._grace},
+                args=(self._entry, place.index, sock, theirs),
+                kwargs={"copies": copies},
                 name=f"worker {place.index}",
                 daemon=False,
             )
@@ -308,15 +322,14 @@ class _Supervisor:
 
 
 def _work(
-    main: Main,
+    entry: _Entry,
     index: int,
     sock: socket.socket,
     control: _ConnectionBase[bytes, bytes],
     *,
     copies: Iterable[_ConnectionBase[bytes, bytes] | socket.socket],
-    grace: float,
 ) -> None:
-    """The entry point of a worker process: run the user's `main` on a new event loop.
+    """The entry point of a worker process: set up its signals, and run `entry`.
 
     Args:
         copies: the pipes and sockets that the worker has inherited from its parent, and must close.
@@ -326,12 +339,17 @@ def _work(
     for copy in copies:
         copy.close()
     try:
-        asyncio.run(_serve(main, Worker(index, keep_from_children(sock)), control, grace))
+        with surviving_hang_up():
+            entry(Worker(index, keep_from_children(sock)), control)
     except Exception:
         log.exception("worker %d failed", index)
         sys.exit(1)
     finally:
         sock.close()
+
+
+def _run_main(main: Main, grace: float, worker: Worker, control: _ConnectionBase[bytes, bytes]) -> None:
+    asyncio.run(_serve(main, worker, control, grace))
 
 
 async def _serve(main: Main, worker: Worker, control: _ConnectionBase[bytes, bytes], grace: float) -> None:

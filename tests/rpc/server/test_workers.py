@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.skipif(os.name != "posix", reason="signals to processe
 
 # A worker that is asked "who" answers with an error, whose text has its number and process.
 PROGRAM = """
-import asyncio, logging, os, sys
+import asyncio, logging, os, signal, sys
 from orbit_lite.rpc import NotFound, Server, run_workers
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckResponse
 
@@ -64,8 +64,11 @@ if __name__ == "__main__":
     if "unshared" in sys.argv:
         from orbit_lite.rpc.server import workers
         workers.BALANCES_PORTS = False
+    if "handles" in sys.argv:
+        signal.signal(signal.SIGHUP, lambda *_: say("hung up"))
+    port = int(sys.argv[-1]) if "port" in sys.argv else 0
     run_workers(
-        main, workers=2, host="127.0.0.1", start_method=sys.argv[1], grace=float(sys.argv[2]),
+        main, workers=2, host="127.0.0.1", port=port, start_method=sys.argv[1], grace=float(sys.argv[2]),
         on_bound=lambda port: say("bound", port),
     )
     say("over")
@@ -307,3 +310,32 @@ def test_invalid_arguments_are_refused() -> None:
     thread.start()
     thread.join(PATIENCE)
     assert "main thread" in errors[0].message
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares the port")
+def test_a_second_program_on_the_port_warns_and_takes_it_over(start):
+    first = start()
+    first.is_up()
+    second = start("port", str(first.port))
+    second.hears(f"log another program serves port {first.port}")
+    second.is_up()
+    first.process.terminate()
+    assert first.ends() == 0
+    with BlockingChannel("127.0.0.1", first.port) as channel:
+        assert channel.stub(HealthStub).check(HealthCheckRequest()).status == 1
+        second.process.terminate()
+        assert second.ends() == 0
+    third = start("port", str(first.port))  # a closed connection lingers on the port
+    assert third.hears("").startswith("bound")
+
+
+@pytest.mark.parametrize("handler", ["none", "handles"])
+def test_sighup_ends_no_process_and_reaches_the_programs_own_handler(start, handler):
+    parent = start(handler)
+    parent.is_up()
+    os.killpg(parent.process.pid, signal.SIGHUP)
+    if handler == "handles":
+        parent.hears("hung up")
+    parent.process.terminate()
+    assert parent.ends() == 0
+    assert {parent.hears("drained").split()[1] for _ in range(2)} == {"0", "1"}
