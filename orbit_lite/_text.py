@@ -139,6 +139,12 @@ def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
+def is_loopback(bind: str) -> bool:
+    """Return whether only this machine can reach a server that listens on such an address."""
+    address = ip_of(bind.partition("%")[0])
+    return bind == "localhost" if address is None else address.is_loopback
+
+
 def duration(seconds: float) -> str:
     """Return a duration as text, in its two largest units."""
     whole = int(seconds)

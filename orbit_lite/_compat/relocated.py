@@ -37,7 +37,7 @@ _TOGETHER = {
         "transactions",
         "_two_phase",
     ): "conductor coordinator driver entries ledger machine participant participants ports",
-    ("web", "_admin.page"): "application callers connection port",
+    ("web", "_admin.page"): "application callers port",
 }
 
 #: Modules that have moved, and their new paths. The package that had one must end with `_lazy.offer(__name__)`.
@@ -174,6 +174,7 @@ RELOCATED = {
     "transactions.resources": "_two_phase.participants",
     "two_phase": "_two_phase",
     "values": "_values",
+    "web.connection": "rpc.server._http1.connection",
     "web.document": "_admin.page.application",
 }
 

@@ -46,7 +46,7 @@ async def create_server(
     loop = asyncio.get_running_loop()
     if isinstance(loop, BaseProactorEventLoop):
         bound = await loop.create_server(make, *address, start_serving=False, **options)
-        return ThreadListener(bound, make, backlog)
+        return ThreadListener(bound, make, backlog, options.get("ssl"))
     # asyncio has one number for the queue and for the connections of a turn. Windows keeps the first that it is told.
     server = await loop.create_server(make, *address, backlog=backlog if IS_WINDOWS else MAX_ACCEPTED, **options)
     set_backlog(server, backlog)
@@ -66,8 +66,11 @@ class ThreadListener:
     It stands in for that server, and offers the methods of `asyncio.Server` that orbit-lite uses.
     """
 
-    def __init__(self, server: asyncio.Server, make: Callable[[], asyncio.BaseProtocol], backlog: int) -> None:
+    def __init__(
+        self, server: asyncio.Server, make: Callable[[], asyncio.BaseProtocol], backlog: int, ssl: Any = None
+    ) -> None:
         self._server = server
+        self._ssl = ssl
         self._make = make
         self._loop = server.get_loop()
         self._context = copy_context()
@@ -151,7 +154,7 @@ class ThreadListener:
 
     async def _start(self, connection: socket.socket) -> None:
         try:
-            await self._loop.connect_accepted_socket(self._make, connection)
+            await self._loop.connect_accepted_socket(self._make, connection, ssl=self._ssl)
         except OSError:  # its client has left
             connection.close()
         finally:

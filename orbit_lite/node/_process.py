@@ -7,21 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
-import sys
-import threading
-import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Self
 
+from orbit_lite._runtime.exits import exit_now
 from orbit_lite._system.processes import end_as_orphan, wait_for_end_of_stdin
 from orbit_lite._system.signals import HANG_UP, TERMINATE, handling_in_loop
-from orbit_lite.background import create_task, start_thread
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node.settings.naming import identified
@@ -33,11 +30,9 @@ from orbit_lite.security.clusters import credentials_of, find
 from orbit_lite.security.enrolment import EnrolmentClient
 from orbit_lite.security.registrar import INVITED
 
-__all__ = ["Signals", "end_with_stdin", "exit_blocked", "exit_by", "invited"]
+__all__ = ["Signals", "end_with_stdin", "exit_blocked", "invited"]
 
 _INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
-#: Seconds that a process has at least to end by itself, once its node has stopped.
-_EXIT_GRACE = 2.0
 _log = logging.getLogger("orbit_lite.node.signals")
 
 
@@ -68,41 +63,11 @@ async def _ask_for_token(url: str, file: Path) -> JoinToken:
 
 def exit_blocked() -> None:
     """End the process with status 1, because an event loop is blocked and the node cannot stop normally."""
-    _exit(1, "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`")
-
-
-def exit_by(deadline: float, status: int) -> None:
-    """Force the process to exit at a deadline, if leftover tasks or threads of its stopped node still keep it alive.
-
-    Python would wait for any task that ignores its cancellation, and for any executor thread, such as `to_thread`'s.
-
-    Args:
-        deadline: a time of `time.monotonic`.
-        status: the exit status.
-    """
-    loop = asyncio.get_running_loop()
-
-    def watch() -> None:
-        time.sleep(max(deadline - time.monotonic(), _EXIT_GRACE))
-        is_exiting = getattr(threading, "_SHUTTING_DOWN", False)  # else the caller of `serve` goes on with other work
-        if is_exiting or not loop.is_closed():
-            _exit(status, "the node has stopped, and exits without waiting for the threads or tasks that are left")
-
-    with suppress(RuntimeError):  # the system allows no more threads
-        start_thread(watch, "exit")
-
-
-def _exit(status: int, message: str) -> None:
-    """Log a message, and end the process with `os._exit`. Logging may block, so wait at most a second for it."""
-
-    def tell() -> None:
-        logging.getLogger("orbit_lite.node").error(message)
-        sys.stdout.flush()
-
-    try:
-        start_thread(tell, "last words").join(1.0)
-    finally:
-        os._exit(status)
+    exit_now(
+        1,
+        logging.getLogger("orbit_lite.node"),
+        "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`",
+    )
 
 
 def end_with_stdin() -> None:

@@ -6,24 +6,17 @@ that they make, such as a connection pool, never have to be sent between shards.
 
 from __future__ import annotations
 
-import importlib
-import inspect
 import logging
-import sys
-import traceback
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
     AsyncExitStack,
-    asynccontextmanager,
-    contextmanager,
 )
 from types import ModuleType
 from typing import Any, TypeAlias
 
 from orbit_lite._actors.registry import ActorGroup, classes_in
 from orbit_lite._part import Part
+from orbit_lite._runtime.user_code import describe_failure, enter_user_function, import_user_module
 from orbit_lite.actors import ActorRegistry, actor_type_of
 from orbit_lite.errors import ConfigurationError, quote
 
@@ -57,34 +50,7 @@ def import_actors(module: str) -> ModuleType:
     Raises:
         ConfigurationError: the module does not exist, or its import failed. The message has the error and its line.
     """
-    if module.endswith((".py", "/")):
-        raise ConfigurationError(f"actor module {quote(module)!r}: write the module's name, as after `import`")
-    try:
-        return importlib.import_module(module)
-    except (Exception, SystemExit) as error:
-        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-            places = f"{sys.path[0] or 'the current folder'}, on PYTHONPATH and among installed packages"
-            raise ConfigurationError(f"actor module {quote(module)!r} was not found: looked in {places}") from error
-        raise ConfigurationError(f"actor module {quote(module)!r} failed: {describe_failure(error)}") from error
-
-
-def describe_failure(error: BaseException, function: str = "<module>") -> str:
-    """Describe an error on one line: its message, and the file, line number and source line where it occurred.
-
-    Args:
-        function: the name of the user's function in which the error occurred. The location is taken from the
-            traceback's innermost frame of a function with this name.
-    """
-    what = traceback.format_exception_only(error)[-1].strip()
-    if isinstance(error, SyntaxError):
-        file, number, code = error.filename, error.lineno, error.text
-    else:
-        # The author needs their own line, not the frames of libraries below it.
-        lines = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == function]
-        file, number, code = (lines[-1].filename, lines[-1].lineno, lines[-1].line) if lines else (None, None, None)
-    if "asyncio.run()" in what or "StoreLocked" in what:
-        what += '; move the code that makes and starts the node below `if __name__ == "__main__":`'
-    return f"{what} ({file}, line {number}: {(code or '').strip()})" if file else what
+    return import_user_module(module, "actor module")
 
 
 def names_function(entry: str) -> bool:
@@ -133,25 +99,12 @@ class Setup:
             name = quote(entry if isinstance(entry, str) else getattr(entry, "__name__", type(entry).__name__))
             registry = ActorRegistry(self._register)
             try:
-                await self._enter(function, registry)
+                await enter_user_function(self._open, function, registry)
             except (Exception, SystemExit) as error:
                 place = describe_failure(error, getattr(function, "__name__", ""))
                 raise ConfigurationError(f"the setup {name!r} failed: {place}") from error
             if not registry.types:
                 raise ConfigurationError(f"the setup {name!r} has registered no actor: call `register(cls)`")
-
-    async def _enter(self, function: Callable[..., Any], registry: ActorRegistry) -> None:
-        if inspect.isasyncgenfunction(function):
-            function = asynccontextmanager(function)
-        elif inspect.isgeneratorfunction(function):
-            function = contextmanager(function)
-        result = function(registry)
-        if isinstance(result, AbstractAsyncContextManager):
-            await self._open.enter_async_context(result)
-        elif isinstance(result, AbstractContextManager):
-            self._open.enter_context(result)
-        elif inspect.isawaitable(result):
-            await result
 
     async def close(self) -> None:
         """Run the clean-up of each setup function, which is the code after its `yield`, the last function first."""

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from orbit_lite._part import Part
 from orbit_lite._system.shell import shell_word
-from orbit_lite._text import ip_of
+from orbit_lite._text import is_loopback
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node._local import LocalNode
@@ -55,12 +55,6 @@ class Standing(enum.Enum):
     MEMBER = "its folder has them from an earlier start"
     FOUNDER = "it makes the cluster's authority"
     INVITED = "it gets them for a token"
-
-
-def is_loopback(bind: str) -> bool:
-    """Return whether only this machine can reach a node that listens on such an address."""
-    address = ip_of(bind.partition("%")[0])
-    return bind == "localhost" if address is None else address.is_loopback
 
 
 def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standing:

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from orbit_lite._runtime.reload import Reloader
     from orbit_lite.node import LoadedConfig, NodeConfig
-    from orbit_lite.node._reload import Reloader
 
 
 @dataclass(frozen=True, kw_only=True)

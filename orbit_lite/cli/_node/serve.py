@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import threading
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from orbit_lite._runtime.exits import exit_by
 from orbit_lite._runtime.pauses import compile_early, limit_pauses
 from orbit_lite._system.processes import allow_more_files, allow_restarts
 from orbit_lite._system.shell import shell_word
@@ -28,13 +30,14 @@ from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
+    from orbit_lite._runtime.reload import Reloader
     from orbit_lite.node import LoadedConfig, NodeConfig
-    from orbit_lite.node._reload import Reloader
     from orbit_lite.node.node import OrbitNode
 
 __all__ = ["serve", "serve_node"]
 
 _RELOAD_DRAIN = 1.0  # seconds for running calls after the program has changed
+_FORCED_EXIT = "the node has stopped, and exits without waiting for the threads or tasks that are left"
 
 
 @click.command()
@@ -64,7 +67,7 @@ def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any)
     if not reload:
         run_node()
         return
-    from orbit_lite.node._reload import Reloader
+    from orbit_lite._runtime.reload import Reloader
 
     reloader = Reloader(partial(print, file=sys.stderr)) if project is None else project.reloader
     reloader.run(partial(run_node, reloader=reloader), lambda error: Problem.of(error).show(as_json=as_json))
@@ -85,7 +88,7 @@ def serve_node(
         make: creates the node from the configuration.
         options: the values of the command-line options that `node_options` adds.
     """
-    from orbit_lite.node._process import end_with_stdin, exit_blocked, exit_by, invited
+    from orbit_lite.node._process import end_with_stdin, exit_blocked, invited
     from orbit_lite.node.certificates import Standing, with_cluster_file
     from orbit_lite.node.settings._known_folders import check_project, remember_project
     from orbit_lite.node.settings.naming import with_raft
@@ -137,7 +140,8 @@ def serve_node(
             await node.serve_forever(reload, on_ready=ready)
         finally:
             if node._drain_deadline and reloader is None:  # a reload needs the process
-                exit_by(node._drain_deadline, status=0 if node._refusal is None else 1)
+                status = 0 if node._refusal is None else 1
+                exit_by(node._drain_deadline, status, logging.getLogger("orbit_lite.node"), _FORCED_EXIT)
 
     run(serve_and_exit())
 

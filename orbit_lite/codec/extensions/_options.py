@@ -149,11 +149,16 @@ def _part_of(generated: Any, descriptor: Any, name: str) -> Any:
 @cache
 def _pool_of(module_name: str) -> DescriptorPool:
     """Load the descriptors.binpb of the generated package that contains a module. Raises DescriptorError."""
+    return _pool_from(descriptor_set_of(module_name))
+
+
+def descriptor_set_of(module_name: str) -> bytes:
+    """Return the descriptors.binpb of the generated package that contains a module. Raises DescriptorError."""
     module: Any = sys.modules[module_name]
     # The root is the module, a package around it, or the folder on `sys.path`. A loader also reads from a zip file.
     for folder in PurePath(module.__file__).parents[: module_name.count(".") + 2]:
         with suppress(OSError):
-            return _pool_from(module.__loader__.get_data(str(folder / "descriptors.binpb")))
+            return bytes(module.__loader__.get_data(str(folder / "descriptors.binpb")))
     raise DescriptorError(f"the package of {module_name} has no descriptors.binpb; ship that file with its modules")
 
 

@@ -16,13 +16,13 @@ from typing import Any, cast
 from django.conf import settings
 from django.core.management.base import BaseCommand
 
+from orbit_lite._runtime.reload import Reloader
 from orbit_lite._system.processes import allow_restarts, own_command
 from orbit_lite.cli._node.project import Project
 from orbit_lite.cli.main import _run
 from orbit_lite.django._groups import declared_groups
 from orbit_lite.django._settings import our_backends, project_identity
 from orbit_lite.node import LoadedConfig, NodeConfig
-from orbit_lite.node._reload import Reloader
 
 #: With this variable the command does nothing; see `_reaches_command`.
 _TRIAL = "_ORBIT_RELOAD_TRIAL"

@@ -1,4 +1,4 @@
-"""`serve --reload`: start the command again when a file of the program changes.
+"""`--reload`: start the command again when a file of the program changes.
 
 The process replaces itself, so it keeps its id, its terminal and its signals, and no supervisor can be left behind.
 On Windows, where it cannot, `allow_restarts` keeps a parent.
@@ -23,9 +23,9 @@ from orbit_lite.errors import ConfigurationError
 
 #: Seconds between two looks at the files.
 _POLL = 0.25
-#: Seconds for a node to stop. Its event loop may be stuck in the very code that has been changed.
+#: Seconds for a server to stop. Its event loop may be stuck in the very code that has been changed.
 _PATIENCE = 10.0
-_WAITS = "the node starts again when a Python file changes"
+_WAITS = "the server starts again when a Python file changes"
 
 
 class ProgramFiles:
@@ -84,7 +84,7 @@ class ProgramFiles:
 class Reloader:
     """Restarts the program when one of its source files changes.
 
-    A thread watches the files. After a change, the reloader stops the node, and replaces this process with a new one.
+    A thread watches the files. After a change, the reloader stops the server, and replaces this process with a new one.
 
     Args:
         tell: shows a message to the user.
@@ -102,7 +102,7 @@ class Reloader:
         self._stop: Callable[[], object] = lambda: None
 
     def run(self, serve: Callable[[], None], show: Callable[[ConfigurationError], object]) -> None:
-        """Run a node by calling `serve`, and return when a signal stops the node.
+        """Run a server by calling `serve`, and return when a signal stops the server.
 
         If the program cannot start, pass the error to `show`, and wait for a change of the files.
         """
@@ -124,7 +124,7 @@ class Reloader:
         (self._watcher or start_thread(self._watch, "reload")).join()
 
     def on_change(self, stop: Callable[[], object]) -> None:
-        """Register `stop` as the function that stops the node when a source file changes.
+        """Register `stop` as the function that stops the server when a source file changes.
 
         `stop` may be called from any thread. It is called at once if a file has changed already.
         """
@@ -135,7 +135,7 @@ class Reloader:
     def _watch(self) -> None:
         changed = self.files.wait()
         self._has_changed.set()
-        self._tell(f"{changed[0]} has changed: the node restarts")
+        self._tell(f"{changed[0]} has changed: the server restarts")
         with suppress(RuntimeError):  # its event loop is closed
             self._stop()
         time.sleep(_POLL)  # an editor may still be writing

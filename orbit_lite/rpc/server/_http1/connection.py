@@ -1,4 +1,4 @@
-"""One connection to the admin port: uvicorn's HTTP/1.1 protocol, with a limit on how long a client may stay idle."""
+"""One connection to an `HttpPort`: uvicorn's HTTP/1.1 protocol, with a limit on how long a client may stay idle."""
 
 from __future__ import annotations
 
@@ -15,6 +15,9 @@ from orbit_lite.rpc.link.sockets import disconnect
 __all__ = ["Connection"]
 
 _log = logging.getLogger("orbit_lite.web.connection")
+
+#: Seconds for sending the end of a response over TLS. asyncio does not tell how many encrypted bytes wait.
+_TLS_LINGER = 2.0
 
 
 class Connection(H11Protocol):
@@ -54,6 +57,13 @@ class Connection(H11Protocol):
     @property
     def _is_idle(self) -> bool:
         return getattr(self.cycle, "response_complete", True)  # there is no cycle before the first request
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether a part of a response may still wait in this process."""
+        if self.scheme == "https" and time.monotonic() - self._since < _TLS_LINGER:
+            return True
+        return self.transport.get_write_buffer_size() > 0
 
     def _await_request(self) -> None:
         if self._waiting is not None:
