@@ -25,39 +25,51 @@ from orbit_lite.errors import OrbitError
 __all__ = ["cli", "main"]
 
 
-#: Each command: its module in this package, and what `--help` says about it. So `--help` loads no command, and
-#: each command loads only what it needs itself.
-_VERBS = {
-    "actors": ("_data.actors", "Inspect and repair actors."),
-    "backup": ("_backup.taking", "Write a backup of a cluster, or verify one."),
-    "call": ("_develop.call", "Call a method of any gRPC server, by reflection."),
-    "cert": ("_cluster.certificates", "Manage the certificates of a cluster."),
-    "completion": ("_develop.about", "Print the completion script for a shell."),
-    "config": ("_node.settings", "Show all settings and where they come from."),
-    "demo": ("demo.command", "Run a demo: a bank on a cluster of nodes."),
-    "doctor": ("_cluster.doctor", "Find what is wrong with a cluster."),
-    "drain": ("_cluster.nodes", "Let a node finish its running calls and accept no new ones."),
-    "dump": ("_cluster.events", "Save the recent events of a node."),
-    "explain": ("_develop.explain", "Explain an error by its ORB code."),
-    "generate": ("_develop.generate", "Generate Python modules from .proto files."),
-    "health": ("_node.health", "Check whether a node is serving."),
-    "invite": ("_cluster.certificates", "Print the command that joins another machine."),
-    "invoke": ("_data.invoke", "Call a method of an actor."),
-    "nodes": ("_cluster.nodes", "List the members of the cluster."),
-    "queues": ("_data.workflows", "List, pause and resume queues."),
-    "raft": ("_cluster.raft", "Inspect Raft, change its members, back up and restore."),
-    "rebalance": ("_cluster.rebalance", "Spread actors over nodes that have joined."),
-    "restore": ("_backup.restoring", "Create a cluster's first node from a backup."),
-    "resume": ("_backup.restoring", "Let scheduled calls and runs go on after a restore."),
-    "serve": ("_node.serve", "Run a node until it is stopped."),
-    "sim": ("_develop.sim", "Run simulated clusters with injected faults."),
-    "status": ("_cluster.nodes", "Show the status of a node."),
-    "timeline": ("_cluster.events", "Show what happened in a cluster, in order."),
-    "top": ("_cluster.top", "Watch the cluster live."),
-    "tx": ("_data.transactions", "Inspect open transactions, and resolve those in doubt."),
-    "version": ("_develop.about", "Print the versions of orbit-lite and Python."),
-    "workflows": ("_data.workflows", "Start, inspect and repair the runs of workflows."),
+#: The commands under each heading of `--help`: their modules in this package, and their summaries. So `--help` loads
+#: no command, and each command loads only what it needs itself.
+_GROUPS = {
+    "gRPC services": {
+        "generate": ("_develop.generate", "Generate Python modules from .proto files."),
+        "run": ("_develop.run", "Serve your own gRPC services."),
+        "call": ("_develop.call", "Call a method of any gRPC server, by reflection."),
+        "health": ("_node.health", "Check whether a server or node is serving."),
+    },
+    "Actors and workflows": {
+        "demo": ("demo.command", "Run a demo: a bank on a cluster of nodes."),
+        "serve": ("_node.serve", "Run a node until it is stopped."),
+        "config": ("_node.settings", "Show all settings and where they come from."),
+        "invoke": ("_data.invoke", "Call a method of an actor."),
+        "actors": ("_data.actors", "Inspect and repair actors."),
+        "workflows": ("_data.workflows", "Start, inspect and repair the runs of workflows."),
+        "queues": ("_data.workflows", "List, pause and resume queues."),
+        "tx": ("_data.transactions", "Inspect open transactions, and resolve those in doubt."),
+        "sim": ("_develop.sim", "Run simulated clusters with injected faults."),
+    },
+    "Clusters": {
+        "status": ("_cluster.nodes", "Show the status of a node."),
+        "nodes": ("_cluster.nodes", "List the members of the cluster."),
+        "top": ("_cluster.top", "Watch the cluster live."),
+        "doctor": ("_cluster.doctor", "Find what is wrong with a cluster."),
+        "timeline": ("_cluster.events", "Show what happened in a cluster, in order."),
+        "dump": ("_cluster.events", "Save the recent events of a node."),
+        "invite": ("_cluster.certificates", "Print the command that joins another machine."),
+        "cert": ("_cluster.certificates", "Manage the certificates of a cluster."),
+        "drain": ("_cluster.nodes", "Let a node finish its running calls and accept no new ones."),
+        "rebalance": ("_cluster.rebalance", "Spread actors over nodes that have joined."),
+        "raft": ("_cluster.raft", "Inspect Raft, change its members, back up and restore."),
+    },
+    "Backups": {
+        "backup": ("_backup.taking", "Write a backup of a cluster, or verify one."),
+        "restore": ("_backup.restoring", "Create a cluster's first node from a backup."),
+        "resume": ("_backup.restoring", "Let scheduled calls and runs go on after a restore."),
+    },
+    "Help": {
+        "explain": ("_develop.explain", "Explain an error by its ORB code."),
+        "version": ("_develop.about", "Print the versions of orbit-lite and Python."),
+        "completion": ("_develop.about", "Print the completion script for a shell."),
+    },
 }
+_VERBS = dict(sorted(verb for group in _GROUPS.values() for verb in group.items()))
 
 
 class _Verbs(Mapping[str, click.Command]):
@@ -78,8 +90,10 @@ class _Verbs(Mapping[str, click.Command]):
 class _Program(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of commands, without loading them."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in _VERBS.items()])
+        width = max(map(len, _VERBS))
+        for heading, verbs in _GROUPS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), text) for name, (_, text) in verbs.items()])
 
 
 @click.group(
@@ -92,17 +106,17 @@ class _Program(click.Group):
 @click.option("--version", "wants_version", is_flag=True, help="Print the versions of orbit-lite and Python.")
 @click.pass_context
 def cli(context: click.Context, wants_version: bool) -> None:
-    """Run, inspect and manage an orbit-lite cluster."""
+    """Serve and call gRPC services, and run clusters of durable actors and workflows."""
     if wants_version:
         context.invoke(_Verbs()["version"])
         context.exit()
     show_verbs(context)
-    if context.invoked_subcommand != "serve":  # whose actors print what their authors want
+    if context.invoked_subcommand not in ("run", "serve"):  # the user's code prints what its authors want
         context.with_resource(redirect_stdout(Escaping(sys.stdout)))
         context.with_resource(redirect_stderr(Escaping(sys.stderr)))
 
 
-#: Keeps library logs off the terminal, since each command reports its errors itself. `serve` adds its own handler.
+#: Keeps library logs off the terminal, since each command reports its errors itself. Servers add their own handler.
 _SILENCE = logging.NullHandler()
 
 

@@ -44,8 +44,9 @@ def test_a_question_that_orchestrators_ask_all_the_time_loads_even_less(node: di
 
 
 def test_the_list_of_verbs_says_of_each_what_the_verb_says_of_itself(orbit: Callable[..., Any]) -> None:
-    listed = dict(re.findall(r"^  (\w+) +(.+)$", orbit("--help").out.partition("Commands:")[2], re.MULTILINE)[:-1])
+    listed = dict(re.findall(r"^  (\w+) +(.+)$", orbit("--help").out.partition("gRPC services:")[2], re.MULTILINE)[:-1])
     assert listed == {verb: cli.commands[verb].get_short_help_str(200) for verb in VERBS}
+    assert list(listed)[:3] == ["generate", "run", "call"]
 
 
 @pytest.mark.parametrize("verb", VERBS)

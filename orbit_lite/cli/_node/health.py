@@ -34,14 +34,14 @@ _SETTINGS = ("ORBIT_CONFIG", "ORBIT_BIND")
 _FILES = ("config/orbit-lite.toml", "/etc/orbit/orbit-lite.toml")
 
 
-@click.command(short_help="Check whether a node is serving.")
+@click.command(short_help="Check whether a server or node is serving.")
 @click.argument("service", default="")
 @click.option("--watch", is_flag=True, help="Keep running and print every change.")
 @endpoint_option
 @timeout_option
 @json_option
 def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json: bool) -> int:
-    """Check whether a node, or one SERVICE of it, is serving. If not, say why.
+    """Check whether a gRPC server or a node, or one SERVICE of it, is serving. If not, say why.
 
     The services `readiness` and `liveness` are for orchestrators: a node that is not live needs a restart.
     Without --endpoint, it finds the port as `serve` does: by ORBIT_GRPC_PORT, the configuration file, or PORT.

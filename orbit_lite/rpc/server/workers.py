@@ -101,8 +101,8 @@ def run_workers(
 ) -> None:
     """Run `main(worker)` in `workers` processes until SIGTERM or SIGINT, and return when all of them have ended.
 
-    On Linux, another program that uses SO_REUSEPORT may serve the port already. Then both get connections, and a warning
-    is logged. SIGHUP is ignored, unless the program handles it.
+    On Linux, another program that uses SO_REUSEPORT may serve the port already. Then both get connections, and a
+    warning is logged. SIGHUP is ignored, unless the program handles it.
 
     Args:
         host: None listens on all IPv4 interfaces.
@@ -193,7 +193,7 @@ class _Supervisor:
         self._grace = grace
         self._context = context
         self._places = [_Place(index) for index in range(workers)]
-        self._stop: int | None = None  # the signal that was received
+        self._stop: str | None = None  # why the workers must stop
         self._wake, self._waker = multiprocessing.Pipe(duplex=False)
 
     def run(self) -> None:
@@ -204,7 +204,7 @@ class _Supervisor:
                     self._start_due()
                     self._wait(min((place.next_start for place in self._places if not place.process), default=None))
                     self._bury()
-                log.info("%s: stopping the workers", signal.Signals(self._stop).name)
+                log.info("%s: stopping the workers", self._stop)
                 self._end_all()
         finally:
             self._kill_all()
@@ -213,7 +213,7 @@ class _Supervisor:
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
         if self._stop is None:
-            self._stop = number
+            self._stop = signal.Signals(number).name
             self._waker.send_bytes(b"signal")
 
     def _wait(self, until: float | None) -> None:

@@ -1,0 +1,238 @@
+"""Binds the ports, handles signals, and serves either in this process or in supervised workers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import multiprocessing
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from orbit_lite._runner.serving import Serving
+from orbit_lite._runner.settings import HttpSockets, Settings
+from orbit_lite._runtime.exits import exit_by, exit_now
+from orbit_lite._system.processes import START_METHOD
+from orbit_lite._system.signals import TERMINATE, handling, surviving_hang_up
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.rpc.link.sockets import keep_from_children
+from orbit_lite.rpc.server._binding import listen
+from orbit_lite.rpc.server.workers import Worker, _bind, _Entry, _Place, _run_main, _Supervisor
+from orbit_lite.telemetry.logs import configure_logging
+
+if TYPE_CHECKING:
+    from multiprocessing.connection import _ConnectionBase
+
+    from orbit_lite._runtime.reload import Reloader
+
+#: Seconds after the drain timeout at which a process is ended by force.
+_CLEANUP = 10.0
+#: Seconds for running calls after the program has changed.
+_RELOAD_DRAIN = 1.0
+
+_log = logging.getLogger("orbit_lite.run")
+
+
+class Ports(NamedTuple):
+    """The numbers of the ports that are bound."""
+
+    grpc: int
+    http: int | None
+
+
+#: Is called with the ports and the names of the user's services, once calls succeed.
+OnReady = Callable[[Ports, list[str]], None]
+
+
+def _listen(settings: Settings, sockets: ExitStack) -> tuple[socket.socket, socket.socket | None, Ports]:
+    """Return the listeners for gRPC and for HTTP, and their ports. Raises IoError if another program has a port."""
+    grpc = sockets.enter_context(listen(settings.bind, settings.port))
+    if settings.http_port is None:
+        return grpc, None, Ports(grpc.getsockname()[1], None)
+    http = sockets.enter_context(listen(settings.bind, settings.http_port, option="--http-port"))
+    return grpc, http, Ports(grpc.getsockname()[1], http.getsockname()[1])
+
+
+# ---------------------------------------------------------------- one process
+
+
+def serve_here(settings: Settings, on_ready: OnReady, reloader: Reloader | None = None) -> None:
+    """Serve in this process until a signal arrives, or the reloader stops it. Raises OrbitError if the start fails."""
+    with surviving_hang_up(), ExitStack() as sockets:
+        grpc, http, ports = _listen(settings, sockets)
+        serving = Serving(settings, grpc, None if http is None else HttpSockets(http))
+        asyncio.run(_serve_until_signal(serving, partial(on_ready, ports), reloader))
+
+
+async def _serve_until_signal(
+    serving: Serving, on_ready: Callable[[list[str]], None], reloader: Reloader | None
+) -> None:
+    loop = asyncio.get_running_loop()
+    stopping = asyncio.Event()
+    is_signalled = False
+
+    def signalled(number: int, frame: FrameType | None) -> None:
+        nonlocal is_signalled
+        if is_signalled:
+            exit_now(0, _log, "second signal: stopping at once")
+        is_signalled = True
+        loop.call_soon_threadsafe(stopping.set)
+        deadline = time.monotonic() + serving.drain_timeout + _CLEANUP
+        exit_by(deadline, 0, _log, "exiting without waiting for the calls, tasks or threads that are left")
+
+    def make_way() -> None:
+        serving.drain_timeout = _RELOAD_DRAIN
+        loop.call_soon_threadsafe(stopping.set)
+
+    if reloader is not None:
+        reloader.on_change(make_way)
+    with handling((*TERMINATE, signal.SIGINT), signalled):  # not by the loop, which may be blocked
+        await serving.run(stopping.wait, on_ready)
+
+
+# ---------------------------------------------------------------- workers
+
+
+def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> None:
+    """Serve in worker processes until a signal arrives. Raises OrbitError if they cannot start."""
+    configure_logging(settings.log_level, settings.log_format)
+    with ExitStack() as sockets:
+        with ExitStack() as probes:  # unlike `_bind`, `_listen` refuses a port that others are willing to share
+            _, http, ports = _listen(settings, probes)
+            if http is not None:
+                http = sockets.enter_context(http.dup())  # children do not inherit the original
+        reserved = sockets.enter_context(_bind(settings.bind, ports.grpc))
+        # A second command must be refused even before the workers listen.
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        metrics = []
+        if http is not None:
+            metrics = [sockets.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(workers)]
+        entry = partial(_work, settings, http, metrics)
+        grace = settings.drain_timeout + _CLEANUP
+        _StrictSupervisor(
+            entry, workers, reserved, grace, on_ready=partial(on_ready, ports), on_stop=sockets.close
+        ).run()
+
+
+def _work(
+    settings: Settings,
+    http: socket.socket | None,
+    metrics: Sequence[socket.socket],
+    worker: Worker,
+    control: _ConnectionBase[bytes, bytes],
+) -> None:
+    """Serve in a worker. Send the supervisor one report: the names of the services, or why the start has failed."""
+
+    def report(**fields: object) -> None:
+        with suppress(OSError):  # the supervisor has ended
+            control.send_bytes(json.dumps(fields).encode())
+
+    async def main(worker: Worker) -> None:
+        await serving.run(worker.stopping, lambda names: report(services=names))
+
+    sockets = None
+    if http is not None:
+        metrics_ports = tuple(sock.getsockname()[1] for sock in metrics)
+        sockets = HttpSockets(keep_from_children(http), metrics[worker.index], metrics_ports)
+    try:
+        serving = Serving(settings, worker.sock, sockets)
+        _run_main(main, settings.drain_timeout + _CLEANUP, worker, control)
+    except OrbitError as error:
+        report(error=error.message)
+        sys.exit(1)
+
+
+class _StrictSupervisor(_Supervisor):
+    """The supervisor of `run_workers`, but it gives up on workers that cannot start, and obeys a second signal.
+
+    At first, every worker must start. Later, a replacement that fails is tried again as long as another worker serves.
+
+    Args:
+        on_ready: called with the names of the services, once all workers serve.
+        on_stop: closes the supervisor's sockets, so that a successor can have the ports during the drain.
+    """
+
+    def __init__(
+        self,
+        entry: _Entry,
+        workers: int,
+        reserved: socket.socket,
+        grace: float,
+        *,
+        on_ready: Callable[[list[str]], None],
+        on_stop: Callable[[], None],
+    ) -> None:
+        super().__init__(entry, workers, reserved, grace, multiprocessing.get_context(START_METHOD))
+        self._on_ready = on_ready
+        self._on_stop = on_stop
+        self._starting: set[_Place] = set()
+        self._serving: set[_Place] = set()
+        self._has_started = False
+        self._failure = ""
+
+    def run(self) -> None:
+        super().run()
+        if self._failure:
+            raise ConfigurationError(self._failure)
+
+    def _signalled(self, number: int, frame: FrameType | None) -> None:
+        if self._stop is None:
+            super()._signalled(number, frame)
+            return
+        for process in multiprocessing.active_children():
+            process.kill()
+
+    def _start(self, place: _Place) -> None:
+        super()._start(place)
+        self._starting.add(place)
+
+    def _watched(self) -> list[Any]:
+        return [*super()._watched(), *(place.control for place in self._starting)]
+
+    def _bury(self) -> None:
+        for place in list(self._starting):
+            self._read_report(place)
+        super()._bury()
+
+    def _forget(self, place: _Place) -> None:
+        if place in self._starting:
+            self._read_report(place)
+        self._starting.discard(place)
+        self._serving.discard(place)
+        super()._forget(place)
+
+    def _read_report(self, place: _Place) -> None:
+        """Act on the report of a worker that is starting, if it has sent its report or has ended."""
+        if place.control is None or place.process is None:
+            return
+        report: dict[str, Any] = {"error": f"worker {place.index} ended before it served"}
+        is_alive = place.process.is_alive()
+        with suppress(EOFError, OSError):
+            if place.control.poll():
+                report = json.loads(place.control.recv_bytes())
+            elif is_alive:
+                return
+        self._starting.remove(place)
+        if self._stop is not None:
+            return
+        if "services" in report:
+            self._serving.add(place)
+            if not self._has_started and len(self._serving) == len(self._places):
+                self._has_started = True
+                self._on_ready(report["services"])
+        elif self._has_started and self._serving:
+            _log.error("worker %d cannot start: %s", place.index, report["error"])
+        else:
+            self._failure = report["error"]
+            self._stop = "a worker cannot start"
+
+    def _end_all(self) -> None:
+        self._on_stop()
+        super()._end_all()

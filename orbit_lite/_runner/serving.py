@@ -1,0 +1,220 @@
+"""The life of one process that serves: make the services, listen, drain, and clean up."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from orbit_lite import rpc
+from orbit_lite._runner.descriptors import descriptors_of
+from orbit_lite._runner.loading import import_names, make_app
+from orbit_lite._runner.metrics import Metrics, SampleSender
+from orbit_lite._runner.settings import HttpSockets, Settings
+from orbit_lite._runner.stalls import LoopWatch
+from orbit_lite._runtime.pauses import compile_early
+from orbit_lite._system.listening import create_server
+from orbit_lite.background import Tasks
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.rpc import Server, ServerApp
+from orbit_lite.rpc.server._http1.port import HttpPort
+from orbit_lite.rpc.server.routes import Servable
+from orbit_lite.services.health import GrpcHealthService, HealthState, ServingStatus
+from orbit_lite.services.reflection import NAMES, reflection_services
+from orbit_lite.telemetry._serving import NodeLogging
+from orbit_lite.telemetry.metrics import GRPC, Sample
+
+if TYPE_CHECKING:
+    from orbit_lite.security import ClusterCredentials
+
+_HEALTH = "grpc.health.v1.Health"
+#: Seconds that an HTTP connection may be idle if `max_connection_idle` is off.
+_DAY = 86_400
+
+_log = logging.getLogger("orbit_lite.run")
+
+
+class Serving:
+    """Serves the user's services in this process. Creating it imports their modules, or raises ConfigurationError.
+
+    Attributes:
+        drain_timeout: the seconds that running calls get at the end.
+    """
+
+    def __init__(self, settings: Settings, sock: socket.socket, http: HttpSockets | None) -> None:
+        self.drain_timeout = settings.drain_timeout
+        self._settings = settings
+        self._sock = sock
+        self._http = http
+        self._logging = NodeLogging(settings.log_level, settings.log_format)
+        self._named = import_names(settings.names)
+        self._tasks = Tasks()
+        self._cleanup = AsyncExitStack()
+        self._health = HealthState()
+        self._servers: list[Server] = []
+        self._http_port: HttpPort | None = None
+
+    async def run(self, stopping: Callable[[], Awaitable[object]], on_ready: Callable[[list[str]], None]) -> None:
+        """Serve until `stopping` returns. Raises OrbitError if the start fails.
+
+        Args:
+            on_ready: called with the names of the user's services, once calls succeed.
+        """
+        start = asyncio.timeout(None)
+
+        async def interrupt_start() -> None:
+            await stopping()
+            start.reschedule(0)
+
+        try:
+            async with start:
+                interrupter = self._tasks.spawn(interrupt_start(), "stop during the start")
+                try:
+                    names = await self._start()
+                finally:
+                    interrupter.cancel()
+            on_ready(names)
+            compile_early()
+            await stopping()
+            await self._drain()
+        except TimeoutError:
+            if not start.expired():
+                raise
+        finally:
+            await self._tasks.cancel()
+            try:
+                await self._cleanup.aclose()
+            except Exception:  # noqa: BLE001  # the server has stopped, so nobody could handle it
+                _log.exception("the clean-up of the services failed")
+
+    async def _start(self) -> list[str]:
+        credentials = self._watch_credentials()
+        app = await make_app(self._named, self._cleanup)
+        self._logging.settle()
+        names = _names_of(app.services)
+        health = self._health_service(app, names)
+        services = [*app.services] if _HEALTH in names else [*app.services, health]
+        if self._settings.reflection and set(NAMES).isdisjoint(names):
+            services += _reflection_of(services)
+        make = Server if self._http is None else partial(rpc.AsgiServer, origins=self._settings.origins)
+        server = await self._open(
+            make(
+                services,
+                config=app.config,
+                guard=None if app.guard is None else _except_health(app.guard),
+                interceptors=[_except_health(interceptor) for interceptor in app.interceptors],
+                tracing=app.tracing,
+            )
+        )
+        probes = None if credentials is None else await self._open(Server([_OnlyHealth(health)]))
+        watch = LoopWatch()
+        if self._http is not None:
+            await self._start_http(server, self._http, partial(_samples, server, watch))
+        await server.start(sock=self._sock, ssl=credentials, plain=probes)
+        self._cleanup.enter_context(watch.watching())
+        return names
+
+    async def _open(self, server: Server) -> Server:
+        self._servers.append(server)
+        return await self._cleanup.enter_async_context(server)
+
+    def _health_service(self, app: ServerApp, names: list[str]) -> Servable:
+        """Return the user's health service, or else a new one. Services that have no status yet become SERVING."""
+        own = [service for service in app.services if _HEALTH in _names_of([service])]
+        service = own[0] if own else GrpcHealthService()
+        if isinstance(service, GrpcHealthService):
+            self._health = service.state
+        for name in names:
+            if self._health.get(name) is None:
+                self._health.set(name, ServingStatus.SERVING)
+        return service
+
+    def _watch_credentials(self) -> ClusterCredentials | None:
+        """Return new credentials that follow their files, or None without TLS."""
+        settings = self._settings
+        if settings.certificate is None:
+            return None
+        from orbit_lite._runner.tls import load_credentials  # noqa: PLC0415  # a restricted host may lack ssl
+
+        credentials = load_credentials(settings.certificate, settings.key, settings.roots)
+        self._tasks.spawn(credentials.watch(), "certificates")
+        return credentials
+
+    async def _start_http(self, server: Any, sockets: HttpSockets, samples: Callable[[], Iterable[Sample]]) -> None:
+        metrics = Metrics(samples, sockets.metrics_ports)
+        if sockets.metrics is not None:
+            sender = await create_server(partial(SampleSender, samples), sock=sockets.metrics, backlog=100)
+            self._cleanup.callback(sender.close)
+
+        async def application(scope: Any, receive: Any, send: Any) -> None:
+            if scope["path"] == "/metrics" and scope["method"] == "GET":
+                await metrics.answer(scope, send)
+            else:
+                await server(scope, receive, send)
+
+        self._http_port = HttpPort(
+            application,
+            "--http-port",
+            max_connections=server._upkeep.max_connections,
+            max_idle=server.config.max_connection_idle or _DAY,
+            grace=self.drain_timeout,
+        )
+        credentials = self._watch_credentials()
+        if credentials is not None:
+            from orbit_lite._runner.tls import http1_context  # noqa: PLC0415
+
+            self._http_port.ssl = http1_context(credentials)
+        await self._http_port.start(sockets.listener)
+
+    async def _drain(self) -> None:
+        server = self._servers[0]
+        _log.info("stopping: %d running calls get %g s to finish", server.in_flight, self.drain_timeout)
+        self._health.drain()
+        self._health.close()  # ends the watches, for which the drain would wait
+        draining = asyncio.gather(*(server.drain(self.drain_timeout) for server in self._servers))
+        if self._http_port is not None:
+            await self._http_port.close()
+        cancelled = sum(result.cancelled for result in await draining)
+        if cancelled:
+            _log.warning("%d calls were cancelled: they outlasted --drain-timeout", cancelled)
+
+
+class _OnlyHealth:
+    """The health methods of a service, which may have other methods, too."""
+
+    def __init__(self, service: Servable) -> None:
+        self._service = service
+
+    def __mapping__(self) -> Mapping[str, Any]:
+        return {path: handler for path, handler in self._service.__mapping__().items() if _is_health(path)}
+
+
+def _is_health(path: str) -> bool:
+    return path.startswith(f"/{_HEALTH}/")
+
+
+def _except_health(function: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Wrap a guard or an interceptor, so that it sees no health check."""
+    return lambda call: nullcontext() if _is_health(call.method.path) else function(call)
+
+
+def _names_of(services: Iterable[Servable]) -> list[str]:
+    return sorted({path.split("/")[1] for service in services for path in service.__mapping__()})
+
+
+def _reflection_of(services: list[Servable]) -> Iterable[Servable]:
+    try:
+        return reflection_services(services, descriptors=descriptors_of(services))
+    except OrbitError as error:
+        advice = "generate all services by one command, or pass --no-reflection"
+        raise ConfigurationError(f"reflection cannot describe the services: {error.message}; {advice}") from error
+
+
+def _samples(server: Server, watch: LoopWatch) -> Iterator[Sample]:
+    yield from server.stats.samples("rpc_server", "rpc_method", "rpc_status_code", GRPC)
+    yield Sample("orbit_server_shed_total", server.queue.shed)
+    yield Sample("orbit_loop_lag_seconds", watch.lag)

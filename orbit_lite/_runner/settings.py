@@ -1,0 +1,40 @@
+"""What each process of `orbit-lite run` is told."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """The command's arguments and options, which its `--help` describes."""
+
+    names: tuple[str, ...]
+    bind: str
+    port: int
+    http_port: int | None
+    origins: tuple[str, ...]
+    certificate: Path | None
+    key: Path | None
+    roots: Path | None
+    reflection: bool
+    drain_timeout: float
+    log_level: str
+    log_format: str
+
+
+@dataclass(frozen=True)
+class HttpSockets:
+    """The listening sockets that `--http-port` needs.
+
+    Attributes:
+        listener: the port itself, which all workers share.
+        metrics: this worker's port on loopback, at which the workers read its metrics. None without workers.
+        metrics_ports: those ports of all workers, in the workers' order.
+    """
+
+    listener: socket.socket
+    metrics: socket.socket | None = None
+    metrics_ports: tuple[int, ...] = ()
