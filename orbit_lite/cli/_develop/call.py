@@ -26,7 +26,14 @@ __all__ = ["call", "parse_header", "read_data", "split_method"]
 @click.argument("what", metavar="METHOD|list|describe")
 @click.argument("symbol", required=False)
 @click.option("-d", "--data", default="{}", metavar="JSON", help="The request; @FILE reads a file, @- reads stdin.")
-@click.option("-H", "--header", "headers", multiple=True, metavar="'NAME: VALUE'", help="Metadata; repeat for more.")
+@click.option(
+    "-H",
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="'NAME: VALUE'",
+    help="Metadata, also for reflection; repeat for more.",
+)
 @click.option(
     "--plaintext", is_flag=True, help="Use no TLS. HOST:PORT means the same; write https://HOST:PORT for TLS."
 )
@@ -55,14 +62,14 @@ def call(
     """
     if plaintext and address.lower().startswith(("https:", "grpcs:")):
         raise click.UsageError(f"--plaintext contradicts {address}")
+    metadata = _metadata_of(headers)
     if what in ("list", "describe"):
-        document, text = run(_reflect(address, what, symbol, timeout))
+        document, text = run(_reflect(address, what, symbol, metadata, timeout))
         print_result(document, text, as_json=as_json)
         return
     if symbol is not None:
         raise click.UsageError(f"unexpected argument {symbol!r}; pass the request by --data")
     request = read_data(data)
-    metadata = [parse_header(header) for header in headers]
     run(_call(address, what, request, metadata, timeout=timeout, as_json=as_json))
 
 
@@ -96,6 +103,18 @@ def read_data(text: str, what: str = "--data") -> Json:
         raise ParseError(f"{what} is {error.problem}") from error
 
 
+def _metadata_of(headers: Sequence[str]) -> list[tuple[str, str | bytes]]:
+    """Parse and check all headers. Raises ParseError."""
+    from orbit_lite.rpc.wire.metadata import MetadataError, as_metadata
+
+    metadata = [parse_header(header) for header in headers]
+    try:
+        as_metadata(metadata)
+    except MetadataError as error:
+        raise ParseError(f"header: {error}") from error
+    return metadata
+
+
 def parse_header(text: str) -> tuple[str, str | bytes]:
     """Parse `NAME: VALUE`. The value of a name that ends in -bin is base64. Raises ParseError."""
     name, colon, value = text.partition(":")
@@ -113,11 +132,13 @@ def parse_header(text: str) -> tuple[str, str | bytes]:
 # ---------------------------------------------------------------- reflection
 
 
-async def _reflect(address: str, what: str, symbol: str | None, timeout: float) -> tuple[object, str]:
+async def _reflect(
+    address: str, what: str, symbol: str | None, metadata: Sequence[tuple[str, str | bytes]], timeout: float
+) -> tuple[object, str]:
     """Run `call … list` or `call … describe` by server reflection. Return the result as JSON data and as text."""
     from orbit_lite.services import ReflectionClient
 
-    async with connected(address, timeout) as channel:
+    async with connected(address, timeout, metadata) as channel:
         reflection = ReflectionClient(channel, timeout=timeout)
         names = [symbol] if symbol else list(await reflection.list_services())
         if what == "describe":
@@ -144,22 +165,17 @@ async def _call(
 ) -> None:
     """Call a gRPC method that is found by server reflection, and print its replies as JSON. Raises OrbitError."""
     from orbit_lite.codec.json import from_json, to_json
-    from orbit_lite.rpc import MetadataError
     from orbit_lite.services import ReflectionClient
 
     service, method_name = split_method(name)
-    async with connected(address, timeout) as channel:
+    async with connected(address, timeout, metadata) as channel:
         pool = await ReflectionClient(channel, timeout=timeout).pool_for(service)
         method = pool.service(service).method(method_name)
         if method.client_streaming:
             raise ParseError(f"{service}/{method_name} takes a stream of requests; call can only send a single one")
         request_type, reply_type = pool.message(method.input_type), pool.message(method.output_type)
         message = from_json(request_type, request, types=pool.message)
-        try:
-            stream = channel.request(method.path, method, request_type, reply_type, timeout=timeout, metadata=metadata)
-        except MetadataError as error:
-            raise ParseError(f"header: {error}") from error
-        async with stream as open_stream:
+        async with channel.request(method.path, method, request_type, reply_type, timeout=timeout) as open_stream:
             await open_stream.send_message(message, end=True)
             async for reply in open_stream:
                 print_json(to_json(reply, types=pool.message), indent=None if as_json or method.server_streaming else 2)
