@@ -1,0 +1,71 @@
+"""What MODULE:NAME may name, and where its descriptors come from."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+
+from orbit_lite._runner.descriptors import descriptors_of
+from orbit_lite._runner.loading import import_names, make_app
+from orbit_lite.codec.descriptors import DescriptorPool
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.rpc import Server, ServerApp
+from orbit_lite.services import GrpcHealthService
+
+SERVICE = GrpcHealthService()
+
+
+async def coroutine():
+    return SERVICE
+
+
+async def generator():
+    yield ServerApp([SERVICE])
+
+
+@pytest.mark.parametrize("value", [SERVICE, [SERVICE], GrpcHealthService, lambda: (SERVICE,), coroutine, generator])
+async def test_each_form_gives_the_service(value):
+    async with AsyncExitStack() as cleanup:
+        app = await make_app({"shop:app": value}, cleanup)
+    assert [type(service) for service in app.services] == [GrpcHealthService]
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        (7, "type int, which is no service"),
+        (lambda: None, "type NoneType"),
+        ([], "has no services"),
+        ([GrpcHealthService], r"write GrpcHealthService\(\)"),
+        (Server([]), "ServerApp instead"),
+        (lambda database: None, "missing 1 required"),
+        (ServerApp([SERVICE], guard=coroutine), "async def"),
+        (ServerApp([SERVICE]), "second ServerApp"),
+    ],
+)
+async def test_anything_else_is_refused(value, message):
+    with pytest.raises(ConfigurationError, match=message):
+        await make_app({"shop:app": value, "shop:other": ServerApp([SERVICE])}, AsyncExitStack())
+
+
+@pytest.mark.parametrize(("name", "message"), [("no_such_shop:app", "was not found"), ("json:app", "has no 'app'")])
+def test_a_missing_module_or_name_is_refused(name, message):
+    with pytest.raises(ConfigurationError, match=message):
+        import_names([name])
+
+
+def test_a_service_of_google_protobufs_classes_is_described():
+    pytest.importorskip("google.protobuf")
+    from grpclib.health.service import Health
+
+    pool = DescriptorPool()
+    pool.add_set(*descriptors_of([Health()]))
+    assert pool.service("grpc.health.v1.Health").method("Watch").server_streaming
+
+
+def test_only_a_service_without_descriptors_gets_a_warning(caplog):
+    class Handwritten:
+        def __mapping__(self):
+            return {}
+
+    assert descriptors_of([SERVICE, Handwritten()]) == []
+    assert [record.args for record in caplog.records] == [("Handwritten",)]

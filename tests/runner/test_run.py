@@ -1,0 +1,365 @@
+"""`orbit-lite run` in a process of its own, with a user's module and its generated package."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPSConnection
+from importlib.util import find_spec
+
+import pytest
+
+from orbit_lite.cli.main import main
+from orbit_lite.errors import OrbitError
+from orbit_lite.rpc import BlockingChannel, ResourceExhausted, Unauthenticated
+from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
+from tests import needs
+
+pytestmark = [needs.signals, pytest.mark.pypy]
+
+PATIENCE = 60
+WORKERS = ("--workers", 2)
+in_both_modes = pytest.mark.parametrize("mode", [(), WORKERS], ids=["one process", "workers"])
+
+PROTO = """
+syntax = "proto3";
+package till;
+message Note { string text = 1; }
+service Till { rpc Do(Note) returns (Note); }
+"""
+PROGRAM = """
+import asyncio, os, sys, time
+from contextlib import asynccontextmanager
+from orbit_lite.rpc import ServerApp, ServerConfig, Unauthenticated, current_call
+from orbit_lite.services import GrpcHealthService, ServingStatus
+from till_proto.till import Note, TillBase
+
+asyncio.run(asyncio.sleep(0))  # no loop runs during the import
+
+def say(text):
+    os.write(1, f"{text}\\n".encode())
+
+class Till(TillBase):
+    def __init__(self):
+        if os.path.exists("broken"):
+            raise LookupError("no database")
+
+    async def do(self, note):
+        if note.text == "wait":
+            say("waiting")
+            while not os.path.exists("go"):
+                await asyncio.sleep(0.01)
+        if note.text == "block":
+            time.sleep(600)
+        identity = current_call().identity
+        answers = {"pid": os.getpid(), "modules": " ".join(sys.modules), "who": identity and identity.name}
+        return Note(text=str(answers.get(note.text, "done")))
+
+async def opened():
+    yield [Till()]
+    say("closed")
+
+async def hangs():
+    say("opening")
+    await asyncio.Event().wait()
+
+def crashes():
+    os._exit(3)
+
+def guard(call):
+    if "token" not in call.metadata:
+        raise Unauthenticated("no token")
+
+@asynccontextmanager
+async def announce(call):
+    say(call.method.path)
+    yield
+
+def guarded():
+    return ServerApp([Till()], guard=guard, interceptors=[announce], config=ServerConfig(max_message_size=9000))
+
+sick = GrpcHealthService()
+sick.state.set("till.Till", ServingStatus.NOT_SERVING)
+"""
+
+
+@pytest.fixture(scope="module")
+def generated(tmp_path_factory):
+    if not find_spec("grpc_tools") and not shutil.which("protoc"):
+        pytest.skip("protoc is not installed")
+    folder = tmp_path_factory.mktemp("project")
+    (folder / "till.proto").write_text(PROTO, "utf-8")
+    (folder / "till.py").write_text(PROGRAM, "utf-8")
+    assert main(["generate", "-I", str(folder), "-o", str(folder / "till_proto"), str(folder / "till.proto")]) == 0
+    return folder
+
+
+class Command(subprocess.Popen):
+    def __init__(self, folder, arguments, launcher):
+        environ = {name: value for name, value in os.environ.items() if not name.startswith("ORBIT_")}
+        words = [sys.executable, *launcher, "run", "-p", "0", "--json", *map(str, arguments)]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        super().__init__(words, cwd=folder, env=environ, encoding="utf-8", start_new_session=True, **pipes)
+
+    def ready(self):
+        line = self.stdout.readline()
+        assert line, self.stderr.read()
+        self.about = json.loads(line)
+        self.port = self.about["port"]
+        return self
+
+    def logs(self, text):
+        return next(line for line in self.stderr if text in line)
+
+    def error(self):
+        out, err = self.communicate(timeout=PATIENCE)
+        assert (self.returncode, out) == (1, ""), err
+        assert "Traceback" not in err
+        return json.loads(err.splitlines()[-1])["error"]["message"]
+
+    def do(self, text, **options):
+        """Call the service on a new connection. A HealthCheckRequest has the same bytes as a Note."""
+        with BlockingChannel("localhost", self.port, **options) as channel:
+            request = HealthCheckRequest(text)
+            return channel.call(HealthStub(channel)._unary_unary, "/till.Till/Do", request, HealthCheckRequest).service
+
+    def health(self, service=""):
+        with BlockingChannel("127.0.0.1", self.port) as channel:
+            return channel.stub(HealthStub).check(HealthCheckRequest(service)).status.name
+
+    def http(self, path, text=None, context=None):
+        port = int(self.about["http_url"].rpartition(":")[2])
+        connection = (
+            HTTPSConnection("localhost", port, context=context) if context else HTTPConnection("localhost", port)
+        )
+        with closing(connection):
+            headers = {"content-type": "application/json", "origin": "https://shop.example"}
+            connection.request("POST" if text else "GET", path, text and json.dumps({"text": text}), headers)
+            with connection.getresponse() as response:
+                return response.read().decode(), response.headers
+
+
+@pytest.fixture
+def run(generated, tmp_path):
+    shutil.copytree(generated, tmp_path, dirs_exist_ok=True)
+    commands = []
+
+    def start(*arguments, launcher=("-m", "orbit_lite")):
+        commands.append(Command(tmp_path, arguments, launcher))
+        return commands[-1]
+
+    yield start
+    for command in commands:
+        with command, suppress(ProcessLookupError, PermissionError):
+            os.killpg(command.pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def threads():
+    pool = ThreadPoolExecutor()
+    yield pool
+    pool.shutdown(wait=False)
+
+
+def eventually(condition):
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        with suppress(OrbitError, OSError):
+            if condition():
+                return
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def test_without_flags_it_serves_health_and_reflection_and_loads_nothing_durable(run, capsys):
+    command = run("till:Till").ready()
+    url = f"http://127.0.0.1:{command.port}"
+    expected = {"url": url, "http_url": None, "pid": command.pid, "services": ["till.Till"]}
+    assert expected.items() <= command.about.items()
+    assert command.health() == command.health("till.Till") == "SERVING"
+    assert main(["call", url, "till.Till/Do", "-d", '{"text": "modules"}']) == 0
+    packages = set(re.findall(r"orbit_lite\.(\w+)", capsys.readouterr().out))
+    assert "rpc" in packages
+    assert not packages & {"node", "actors", "_actors", "_admin", "_client", "_store", "directory", "raft"}
+
+
+def test_the_users_health_service_is_kept_and_reflection_can_be_turned_off(run):
+    command = run("till:Till", "till:sick", "--no-reflection").ready()
+    assert (command.health(), command.health("till.Till")) == ("SERVING", "NOT_SERVING")
+    assert main(["call", command.about["url"], "list"]) == 1
+
+
+def test_the_arguments_of_an_app_apply_to_all_calls_but_health_checks(run):
+    command = run("till:guarded").ready()
+    assert command.health() == "SERVING"
+    with pytest.raises(Unauthenticated):
+        command.do("")
+    assert command.do("", metadata={"token": "1"}) == "done"
+    assert command.stdout.readline() == "/till.Till/Do\n"
+    with pytest.raises(ResourceExhausted):
+        command.do("x" * 9001, metadata={"token": "1"})
+    for what in ("list", "till.Till/Do"):
+        assert main(["call", command.about["url"], what]) == 1
+        assert main(["call", command.about["url"], what, "-H", "token: 1"]) == 0
+
+
+@in_both_modes
+def test_sigterm_reports_not_serving_frees_the_port_finishes_calls_and_cleans_up(run, mode, threads, tmp_path):
+    command = run("till:opened", "-H", 0, *mode).ready()
+    os.killpg(command.pid, signal.SIGHUP)
+    native = threads.submit(command.do, "wait")
+    web = threads.submit(command.http, "/till.Till/Do", "wait")
+    assert command.stdout.readline() == command.stdout.readline() == "waiting\n"
+    with BlockingChannel("127.0.0.1", command.port) as channel:
+        statuses = channel.stub(HealthStub).watch(HealthCheckRequest("till.Till"))
+        assert next(statuses).status.name == "SERVING"
+        os.killpg(command.pid, signal.SIGTERM)  # as systemd does
+        assert [reply.status.name for reply in statuses] == ["NOT_SERVING"]
+    eventually(lambda: socket.create_server(("127.0.0.1", command.port)).close() is None)
+    (tmp_path / "go").touch()
+    assert native.result() == json.loads(web.result()[0])["text"] == "done"
+    assert command.stdout.read().split() == ["closed"] * (2 if mode else 1)
+    assert command.wait(PATIENCE) == 0
+
+
+@pytest.mark.slow
+@in_both_modes
+def test_a_blocked_loop_is_reported_and_a_second_signal_ends_it(run, mode, threads):
+    command = run("till:Till", "--drain-timeout", "1h", *mode).ready()
+    blocked = threads.submit(command.do, "block")
+    assert re.search(r"till.py:\d+ do", command.logs("the event loop is blocked"))
+    command.send_signal(signal.SIGINT)
+    command.terminate()
+    assert command.wait(PATIENCE) == 0
+    assert isinstance(blocked.exception(), OrbitError)
+
+
+@pytest.mark.slow
+@in_both_modes
+def test_a_signal_ends_a_start_that_hangs(run, mode):
+    command = run("till:hangs", "--drain-timeout", "1h", *mode)
+    assert command.stdout.readline() == "opening\n"
+    command.terminate()
+    assert command.wait(PATIENCE) == 0
+    assert "ready" not in command.stdout.read()
+
+
+@in_both_modes
+def test_a_constructor_that_raises_ends_the_command_and_names_its_line(run, mode, tmp_path):
+    (tmp_path / "broken").touch()
+    assert re.match(r"till:Till failed: LookupError: no database \(.*till.py, line", run("till:Till", *mode).error())
+
+
+@pytest.mark.slow
+def test_a_worker_that_dies_during_its_start_ends_the_command(run):
+    assert "ended before it served" in run("till:crashes", *WORKERS).error()
+
+
+@pytest.mark.slow
+@in_both_modes
+def test_the_port_of_another_command_is_refused_even_before_that_serves(run, mode):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    assert run("till:hangs", "-p", port, *WORKERS).stdout.readline() == "opening\n"
+    assert "another process has it" in run("till:Till", "-p", port, *mode).error()
+
+
+def test_a_killed_worker_is_replaced_until_none_serves_and_none_can_start(run, tmp_path):
+    command = run("till:Till", *WORKERS).ready()
+    first, second = (int(re.search(r"is process (\d+)", command.logs("is process"))[1]) for _ in range(2))
+    (tmp_path / "broken").touch()
+    os.kill(first, signal.SIGKILL)
+    command.logs("worker 0 cannot start")
+    assert command.do("pid") == str(second)
+    (tmp_path / "broken").unlink()
+    pids = {second}
+    eventually(lambda: pids.add(int(command.do("pid"))) or len(pids) == 2)
+    (tmp_path / "broken").touch()
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    assert "no database" in command.error()
+
+
+@pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=pytest.mark.slow)])
+def test_the_http_port_allows_an_origin_and_has_the_metrics_of_all_workers(run, method):
+    program = f"import orbit_lite._system.processes as p; p.START_METHOD = {method!r}; import orbit_lite.__main__"
+    command = run("till:Till", "-H", 0, "--origin", "https://shop.example", *WORKERS, launcher=("-c", program)).ready()
+    assert command.http("/till.Till/Do", "x")[1]["access-control-allow-origin"] == "https://shop.example"
+    for _ in range(9):
+        command.do("")
+    text, _ = command.http("/metrics")
+    assert sum(map(int, re.findall(r"rpc_server_call_duration_seconds_count{.*Till/Do.*} (\d+)", text))) == 10
+    assert re.findall(r'orbit_loop_lag_seconds{worker="(\d)"}', text) == ["0", "1"]
+
+
+def trusting(authority, client=None):
+    context = ssl.create_default_context(cafile=authority.roots)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    if client is not None:
+        context.load_cert_chain(client.certificate, client.key)
+    return context
+
+
+def test_with_roots_both_ports_demand_a_certificate_and_only_health_works_without_tls(run, authority):
+    own, client = authority.issue(), authority.issue(dns="")
+    command = run(
+        "till:Till", "-H", 0, "--certificate", own.certificate, "--key", own.key, "--roots", own.roots
+    ).ready()
+    assert command.do("who", ssl=trusting(authority, client)) == "spiffe://test/someone"
+    assert "done" in command.http("/till.Till/Do", "x", trusting(authority, client))[0]
+    assert command.health() == "SERVING"
+    for context in (trusting(authority), None):
+        with pytest.raises(OrbitError):
+            command.do("", ssl=context)
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        command.http("/till.Till/Do", "x", trusting(authority))
+
+
+@pytest.mark.slow
+def test_without_roots_everybody_is_served_and_both_ports_follow_a_renewal(run, authority, new_authority, tmp_path):
+    own = authority.issue(into=tmp_path / "tls")
+    command = run("till:Till", "-H", 0, "--certificate", own.certificate, "--key", own.key).ready()
+    assert command.do("who", ssl=trusting(authority, own)) == "None"
+    successor = new_authority()
+    successor.issue(into=tmp_path / "tls")
+    eventually(lambda: command.do("", ssl=trusting(successor)) == "done")
+    eventually(lambda: "done" in command.http("/till.Till/Do", "x", trusting(successor))[0])
+
+
+@pytest.mark.slow
+def test_an_expired_certificate_ends_the_command(run, authority):
+    own = authority.issue(days=-1)
+    assert "expired" in run("till:Till", "--certificate", own.certificate, "--key", own.key).error()
+
+
+@pytest.mark.slow
+def test_reload_outlasts_a_mistake_and_serves_the_changed_code(run, tmp_path):
+    command = run("till:Till", "--reload").ready()
+    (tmp_path / "till.py").write_text("def (", "utf-8")
+    command.logs("starts again when")
+    (tmp_path / "till.py").write_text(PROGRAM.replace('"done"', '"changed"'), "utf-8")
+    assert command.ready().do("") == "changed"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("till", "is not MODULE:NAME"),
+        ("till:Till -b 0.0.0.0", "--insecure"),
+        ("till:Till -b localhost:80", "--grpc-port"),
+        ("till:Till --origin https://shop.example", "needs --http-port"),
+        ("till:Till --workers 0", "--workers"),
+        ("till:Till --workers auto --reload", "leave out --workers"),
+    ],
+)
+def test_options_that_cannot_work_are_wrong_usage(arguments, message, capsys):
+    assert main(["run", *arguments.split()]) == 2
+    assert message in capsys.readouterr().err
