@@ -40,6 +40,8 @@ extra:
 nav:
   - Home: README.md
   - gRPC:
+      - Your first gRPC service: grpc/first-service.md
+      - Run a service in production: grpc/production.md
       - The network layer: grpc/network-layer.md
       - gRPC calls: grpc/transport.md
       - Protobuf messages: grpc/codec.md

@@ -24,6 +24,7 @@ with ^C below it. Comments say what happens between the blocks:
     <!-- node-3 is lost -->     its process is killed
     <!-- node-3 is back -->     it starts again, after a command has stopped it
     <!-- a lone node has lost its log -->               it is stopped, and shop.orbit has alice's account
+    <!-- hello_proto is generated -->                   as on the page of the first service
     <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
 `conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
@@ -61,6 +62,8 @@ RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 NEEDS = {
     "orbit-lite generate": "grpc_tools",
     "shop_proto": "grpc_tools",
+    "hello.Greeter": "grpc_tools",
+    "_greeter.py": "grpc_tools",
     "from celery": "celery",
     "from django": "django",
     "--actors members:setup": "django",
@@ -81,7 +84,8 @@ _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL
 _ONE_COROUTINE = "the programs below are one coroutine"
 _LOST_LOG = "a lone node has lost its log"
 _EVENT = re.compile(
-    rf"^<!-- (a cluster runs|{_LOST_LOG}|PostgreSQL runs|etcd runs|\S+ is (?:lost|back)|{_ONE_COROUTINE}) -->$",
+    rf"^<!-- (a cluster runs|{_LOST_LOG}|PostgreSQL runs|etcd runs|\S+ is (?:lost|back|generated)"
+    rf"|{_ONE_COROUTINE}) -->$",
     re.MULTILINE,
 )
 
@@ -182,6 +186,11 @@ def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
         reader.database = request.getfixturevalue("database_url")
     elif event == _ONE_COROUTINE:
         reader.begin_a_coroutine()
+    elif event == "hello_proto is generated":
+        pytest.importorskip("grpc_tools")
+        blocks = _BLOCK.findall((ROOT / "docs/grpc/first-service.md").read_text(encoding="utf-8"))
+        reader.save("hello.proto", next(code for _, name, code in blocks if name == "hello.proto"))
+        reader.run(event, "orbit-lite generate --unset none -o hello_proto hello.proto", None)
     elif event == _LOST_LOG:
         reader.lose_a_log()
     elif event.endswith(" is lost"):
@@ -225,7 +234,9 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
         if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
             blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
         for number, (language, name, code) in enumerate(blocks):
-            if language == "python" and not re.search("(shop|feed|users|visits)_proto", code):  # these are generated
+            if language == "python" and not re.search(
+                "(hello|shop|feed|users|visits)_proto", code
+            ):  # these are generated
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
