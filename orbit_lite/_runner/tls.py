@@ -9,22 +9,14 @@ from typing import Any
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 
 
-class _OneWayCredentials(ClusterCredentials):
-    """Never asks a client for a certificate. Its roots are the server's own chain, which must vouch for no client."""
-
-    def for_server(self) -> ssl.SSLContext:
-        context = super().for_server()
-        context.verify_mode = ssl.CERT_NONE
-        return context
-
-
 def load_credentials(certificate: Path, key: Path | None, roots: Path | None) -> ClusterCredentials:
     """Read and check the files. Raises ConfigurationError."""
     files = CredentialFiles(certificate=certificate, key=key or certificate, roots=roots or certificate)
-    kind = _OneWayCredentials if roots is None else ClusterCredentials
-    credentials = kind(files, None)
-    if credentials.identity is None:  # the clients of an ordinary CA get identities only if the cluster has a name
-        credentials = kind(files, "default")
+    credentials = ClusterCredentials(files, None)
+    credentials._is_one_way = roots is None
+    credentials.load()
+    if roots is not None and credentials.identity is None:
+        credentials = ClusterCredentials(files, "default")  # without a cluster's name, clients would get no identity
         credentials.load()
     return credentials
 

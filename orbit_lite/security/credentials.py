@@ -123,6 +123,8 @@ class ClusterCredentials(_KnowsClients):
         self._loaded: _Loaded | None = None
         #: Whether a node uses these credentials. It calls other nodes, and trusts only chains that end at a root CA.
         self._is_for_node = False
+        #: Whether they serve only a server that asks no client for a certificate. `roots` is then its own certificate.
+        self._is_one_way = False
         self._complaint = ""
         #: Returns whether a certificate that the cluster has no record of is revoked, by serial number and identity.
         self._is_barred: Callable[[str, Identity], bool] = lambda _, __: False
@@ -268,7 +270,10 @@ class ClusterCredentials(_KnowsClients):
         """
         try:
             loaded = _load(
-                self.files, require_client_certificate=self._require_client_certificate, is_for_node=self._is_for_node
+                self.files,
+                require_client_certificate=self._require_client_certificate,
+                is_for_node=self._is_for_node,
+                is_one_way=self._is_one_way,
             )
         except (OSError, OrbitError, ValueError) as error:  # ssl.SSLError is an OSError
             raise self._unusable(error.message if isinstance(error, OrbitError) else _reason(error)) from None
@@ -353,7 +358,7 @@ def _reason(error: Exception) -> str:
     return (error.strerror if isinstance(error, OSError) else None) or type(error).__name__
 
 
-def _load(files: CredentialFiles, *, require_client_certificate: bool, is_for_node: bool) -> _Loaded:
+def _load(files: CredentialFiles, *, require_client_certificate: bool, is_for_node: bool, is_one_way: bool) -> _Loaded:
     signature = files.signature()  # first, so that a change during loading is noticed
     certificate, key = files.certificate, files.key
     for path in filter(None, dict.fromkeys((certificate, key, files.roots))):
@@ -370,7 +375,12 @@ def _load(files: CredentialFiles, *, require_client_certificate: bool, is_for_no
     if mode_allows(key.stat(), 0o007):
         remedy = f"chmod 600 {shell_word(key)}, or `defaultMode: 0440` for a secret of Kubernetes"
         raise ConfigurationError(f"everybody can read the key in {key}: {remedy}")
-    shown, unfit_for_clients = _try_both_sides(files, server)
+    if is_one_way:
+        server.verify_mode = ssl.CERT_NONE
+        shown = _try_as_server(files, server.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN)
+        unfit_for_clients = "it has no roots"
+    else:
+        shown, unfit_for_clients = _try_both_sides(files, server)
     identity = Identity.of_certificate(shown)
     client.check_hostname = identity is None
     began, expires = (ssl.cert_time_to_seconds(shown[name]) for name in ("notBefore", "notAfter"))

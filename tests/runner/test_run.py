@@ -128,8 +128,8 @@ class Command(subprocess.Popen):
     def do(self, text, **options):
         """Call the service on a new connection. A HealthCheckRequest has the same bytes as a Note."""
         with BlockingChannel("localhost", self.port, **options) as channel:
-            request = HealthCheckRequest(text)
-            return channel.call(HealthStub(channel)._unary_unary, "/till.Till/Do", request, HealthCheckRequest).service
+            method = channel.unary_unary("/till.Till/Do", bytes, HealthCheckRequest.FromString)
+            return method(HealthCheckRequest(text)).service
 
     def health(self, service=""):
         with BlockingChannel("127.0.0.1", self.port) as channel:
