@@ -311,6 +311,7 @@ class RaftConsensus:
 
         A call begins once this node has applied all that earlier leaders have committed. It is cancelled when the node
         ceases to lead, and has ended before the next call begins. A call that returns is not repeated in its term.
+        A cancelled call has five seconds for its cleanup. After that, it is cancelled again each second.
 
         A node may learn late that another one leads. So pass the term, which grows with each leader, as a fencing token
         to whatever `work` changes. Raises what `work` raises.

@@ -15,6 +15,7 @@ from typing import Any, cast
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
+from orbit_lite.raft.core.errors import NotLeader, ProposalLost
 from orbit_lite.raft.core.messages import Configuration, Role
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.metrics import RaftMetrics
@@ -29,6 +30,9 @@ _MOST_WAITING = 1024
 _FAULT_PAUSE = 10.0
 #: Seconds after which the log names a running callback that others wait for.
 _SLOW_CALLBACK = 2.0
+#: Seconds that a leader's cancelled work has for its cleanup, and seconds between the cancellations after that.
+_CLEANUP = 5.0
+_CANCEL_INTERVAL = 1.0
 
 
 class Observers:
@@ -213,21 +217,39 @@ class LeaderWork:
     async def _serve(self, term: int, first_index: int) -> None:
         """Call the user's function `work` for one term of leadership, and return when that call has ended.
 
-        The call begins once the entry at `first_index` is applied. It is cancelled if this node stops leading.
+        The call begins once the entry at `first_index` is applied. It is cancelled if this node stops leading, and
+        again until it ends: Python 3.11's `wait_for` swallows a cancellation that arrives together with the result.
         """
-        is_deposed = False
+        loop = asyncio.get_running_loop()
+        next_cancellation: asyncio.TimerHandle | None = None  # set once the term is over
 
         async def call() -> None:
             # This also makes the term durable, so that no restart can hand it out again.
             await self.until_applied(first_index)
             if self._leads(term):
-                await self.work(term)
+                try:
+                    await self.work(term)
+                except Exception as error:
+                    # The end of consensus may reach a nested task of the work before the cancellation does.
+                    _, other_errors = ExceptionGroup("", [error]).split((NotLeader, ProposalLost))
+                    if self.is_running() or other_errors is not None:
+                        raise
 
         def cancel_if_deposed() -> None:
-            nonlocal is_deposed
-            if not is_deposed and not self._leads(term):
-                is_deposed = True
+            nonlocal next_cancellation
+            if next_cancellation is None and not self._leads(term):
+                next_cancellation = loop.call_later(_CLEANUP, end_cleanup)
                 task.cancel()
+
+        def end_cleanup() -> None:
+            text = "node %s: the leader's work has outlived term %d by %g s, and is cancelled again each second"
+            _log.warning(text, self.core.node_id, term, _CLEANUP)
+            cancel_again()
+
+        def cancel_again() -> None:
+            nonlocal next_cancellation
+            next_cancellation = loop.call_later(_CANCEL_INTERVAL, cancel_again)
+            task.cancel()
 
         caller = cast("asyncio.Task[Any]", asyncio.current_task())
         earlier_cancellations = caller.cancelling()
@@ -236,10 +258,12 @@ class LeaderWork:
         try:
             await task  # cancelling the caller cancels the task, too, and waits for it
         except asyncio.CancelledError:
-            if not is_deposed:
+            if next_cancellation is None:
                 raise
         finally:
             self.changes.listeners.remove(cancel_if_deposed)
+            if next_cancellation is not None:
+                next_cancellation.cancel()
         if caller.cancelling() > earlier_cancellations:
             raise asyncio.CancelledError
 

@@ -1,6 +1,7 @@
 """The work of a leader runs once in each term that the node leads, and never beside an earlier call."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -28,7 +29,7 @@ class Work:
 @in_virtual_time
 async def test_a_call_ends_before_the_next_begins(lab):
     leader = await lab.start()
-    first, work = leader.get_current_term(), Work(cleanup=30)
+    first, work = leader.get_current_term(), Work(cleanup=4.9)
     leading = asyncio.create_task(leader.while_leading(work))
     await lab.check()
     successor = lab.network.nodes[await leader.transfer_leadership()]
@@ -127,3 +128,63 @@ async def test_it_may_be_called_before_the_start(lab):
     await started.stop()
     await both
     assert work.events == [("begins", 2), ("ends", 2)]
+
+
+@in_virtual_time
+async def test_at_a_stop_the_work_sees_its_cancellation_and_no_failed_proposal(lab):
+    leader, seen = await lab.start(), []
+
+    async def work(term):
+        try:
+            while True:
+                await asyncio.wait_for(leader.propose("data", b"x"), 20)
+        except BaseException as error:
+            seen.append(type(error))
+            raise
+
+    leading = asyncio.create_task(leader.while_leading(work))
+    await asyncio.sleep(0.1)
+    await lab.network.stop(leader)
+    assert await leading is None
+    assert seen == [asyncio.CancelledError]
+
+
+@in_virtual_time
+async def test_it_returns_at_a_stop_although_proposals_of_nested_tasks_fail(lab):
+    leader = await lab.start()
+
+    async def write():
+        while True:
+            await asyncio.wait_for(leader.propose("data", b"x"), 20)
+
+    async def work(term):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(write())
+
+    leading = asyncio.create_task(leader.while_leading(work))
+    await asyncio.sleep(0.1)
+    await lab.network.stop(leader)
+    assert await leading is None
+
+
+def test_work_that_outlives_its_term_is_cancelled_again_after_five_seconds_and_then_each_second(caplog):
+    times = []
+
+    async def depose(lab):
+        async def work(term):
+            for _ in range(4):
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Event().wait()
+                times.append(lab.loop.time())
+
+        leader = await lab.start()
+        leading = asyncio.create_task(leader.while_leading(work))
+        await lab.check()
+        await leader.transfer_leadership()
+        await asyncio.sleep(10)
+        assert [time - times[0] for time in times] == pytest.approx([0, 5, 6, 7])
+        await lab.network.stop(leader)
+        await leading
+
+    in_virtual_time(depose)()
+    assert caplog.text.count("is cancelled again") == 1
