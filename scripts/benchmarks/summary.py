@@ -55,7 +55,7 @@ def _against(text: str, scenario: str, case: object, other: object, metric: str 
 
 _POSTGRES = (durable.POSTGRES,)
 #: The cases of the scenario `failover` that the page shows.
-FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, failover.LOSSY, failover.ON_ETCD)
+FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, *failover.LOSSES, failover.ON_ETCD)
 
 TABLES = {
     expectations.SCENARIO: tuple(

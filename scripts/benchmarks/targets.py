@@ -368,8 +368,16 @@ def backlog_targets() -> Iterator[Target]:
 
 def failover_targets() -> Iterator[Target]:
     name = failover.SCENARIO
-    bounds = {failover.FOLLOWER: (3, 1.5), failover.LEADER: (4, 2), failover.BLOCKED: (4, 2), failover.LOSSY: (15, 3)}
-    for case in (failover.FOLLOWER, failover.LEADER, failover.FROZEN, *failover.CUTS, failover.LOSSY, failover.BLOCKED):
+    bounds = {failover.FOLLOWER: (3, 1.5), failover.LEADER: (4, 2), failover.BLOCKED: (4, 2)}
+    bounds |= {failover.LOSSY: (4, 3), failover.LOSSY_LARGE: (15, 14)}
+    for case in (
+        failover.FOLLOWER,
+        failover.LEADER,
+        failover.FROZEN,
+        *failover.CUTS,
+        *failover.LOSSES,
+        failover.BLOCKED,
+    ):
         most, goal = bounds.get(case, (6, 3.5))
         yield Target(f"longest wait, {case}", value(name, case, "s"), most, goal, more=False, unit="s")
     failed, lost = value(name, failover.ALL, "failed"), value(name, failover.LOAD, "lost")

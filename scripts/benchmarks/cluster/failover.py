@@ -36,7 +36,10 @@ CUTS = CUT, DEAF, MUTE, APART = (
 BLOCKED, BESIDE = "a method blocks: actors on other nodes", "a method blocks: its node's other actors"
 ON_ETCD = "kill -9 with the directory on etcd"
 LOSSY = "the leader's large packets vanish"
-FAULTS = (FOLLOWER, LEADER, FROZEN, *CUTS, LOSSY, BLOCKED, ON_ETCD)
+LOSSY_LARGE = f"{LOSSY}, with a command of 1 MB"
+#: Bytes of the change that meets the loss, by case.
+LOSSES = {LOSSY: 4 * MTU, LOSSY_LARGE: 999_900}  # with the rest of the state, just below its limit of 1 MB
+FAULTS = (FOLLOWER, LEADER, FROZEN, *CUTS, *LOSSES, BLOCKED, ON_ETCD)
 LOAD, IDLE = "load beside four busy processes", "an idle cluster"
 CASES = (*FAULTS, LOAD, IDLE)
 WAITS, ALL = (*FAULTS[:-1], BESIDE, ON_ETCD), "all trials together"
@@ -103,11 +106,11 @@ class Caller:
             self._count = count
         self.longest = max(self.longest, time.perf_counter() - began)
 
-    async def grow(self) -> None:
-        """Save a change that needs a large packet."""
+    async def grow(self, size: int = LOSSES[LOSSY]) -> None:
+        """Save a change of `size` bytes, which needs a large packet."""
         began = time.perf_counter()
         try:
-            await self.actor.invoke("grow", 2 * MTU)
+            await self.actor.invoke("grow", size // 2)  # the actor saves two digits for each byte
         except OrbitError as error:
             print(f"failover: a large change failed: {error!r}", file=sys.stderr)
             self.failed += 1
@@ -137,7 +140,7 @@ async def callers_of(cluster: Served, client: OrbitClient) -> dict[int, list[Cal
 
 async def trials(run: Run, case: str) -> None:
     """Measure a fault. Unless it names its victim, that is the leader and a follower by turns."""
-    is_relayed, hits_leader = case in {*CUTS, LOSSY}, case in {LEADER, LOSSY}
+    is_relayed, hits_leader = case in {*CUTS, *LOSSES}, case in {LEADER, *LOSSES}
     async with serving(tls=run.tls, relayed=is_relayed, etcd=run.etcd if case == ON_ETCD else None) as cluster:
         for repeat in range(run.repeats):
             leader, _ = await asyncio.gather(cluster.leader(), asyncio.sleep(SETTLES))
@@ -163,9 +166,9 @@ async def trial(run: Run, case: str, cluster: Served, client: OrbitClient, victi
     blocking = None
     if blocker is not None:
         blocking = asyncio.ensure_future(blocker.invoke("block", process.pid, watched))
-    elif case == LOSSY:
+    elif case in LOSSES:
         cluster.relays.lose_large({(victim, other) for other in [*others, CLIENT]})
-        await callers[others[0]][0].grow()
+        await callers[others[0]][0].grow(LOSSES[case])
     elif case in CUTS:
         rest = others if case == APART else [*others, CLIENT]
         inward, outward = {(other, victim) for other in rest}, {(victim, other) for other in rest}
