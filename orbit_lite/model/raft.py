@@ -191,7 +191,8 @@ class AppendEntriesResponse:
     """A follower's answer to AppendEntries.
 
     Attributes:
-        last_log_index: the end of the follower's log.
+        last_log_index: the end of the follower's log. A successful answer of a follower that is behind in applying
+            names an earlier entry than it confirms: the last entry that the leader should commit for now.
     """
 
     term: int

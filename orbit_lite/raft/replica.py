@@ -20,9 +20,11 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import LogEntry
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.retention import Retention
+from orbit_lite.raft._pace import Pace
 from orbit_lite.raft.core.errors import ProposalDropped, StoreCorrupt
 from orbit_lite.raft.core.messages import Ready, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.core.state import LARGEST_INDEX
 from orbit_lite.raft.machines import Frozen, Machines
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.ports import LogStore
@@ -74,6 +76,7 @@ class Replica:
         self._clock = loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
         self._slice = self.core.config.heartbeat_interval * _SLICE
         self._time_left = self._slice  # of the current slice; applying rests while none is left
+        self._pace = Pace(self.core.config.election_timeout_min)
         self._reads: list[tuple[int, asyncio.Future[None]]] = []
         self._given_up: OrbitError | None = None
         self._wanted: SnapshotMeta | None = None  # the snapshot to restore next
@@ -104,6 +107,7 @@ class Replica:
                 asked.set_result(state.index)
         if ready.restore is not None:
             self.is_behind, self._wanted = True, ready.restore
+            self.core.commit_limit = LARGEST_INDEX  # a restore has no pace, and must not stop the writers
             if self._restoring is None or self._restoring.done():
                 self._restoring = self.spawn(self._restore_and_catch_up())
         if not ready.committed:
@@ -124,7 +128,9 @@ class Replica:
         if self._time_left <= 0:
             return
         machines, proposals, clock = self.machines, self.proposals, self._clock
-        end = clock() + self._time_left
+        applied_before = machines.index
+        budget = self._time_left
+        end = clock() + budget
         for entry in committed:
             proposals.applied(entry.term, entry.index, outcome := machines.apply(entry))
             if proposals.batches:
@@ -135,11 +141,14 @@ class Replica:
             if self._time_left <= 0:
                 self._loop.call_later(_REST, self._end_rest, context=Context())
                 break
+        self._pace.record(machines.index - applied_before, budget - self._time_left, self.core.commit)
+        self.core.commit_limit = self._pace.commit_limit(machines.index)
         self._answer_reads()
         if self.core.is_snapshot_due(self._snapshot_index, machines.index):
             self.begin_snapshot()
 
     def _end_rest(self) -> None:
+        self._pace.end_slice()
         self._time_left = self._slice
         self.wake()
 

@@ -255,7 +255,7 @@ class Requests:
             if index := proposal.index:
                 proposals.forget(index, proposal)
                 if isinstance(error, Overdue):
-                    late = f"entry {index} of term {proposal.term} was not committed in time"
+                    late = f"entry {index} of term {proposal.term} {self._why_late(proposal.term, index)}"
                     raise ProposalLost(late, retryable=False) from error
             elif isinstance(error, Overdue):
                 raise ProposalLost(f"{leader} did not say in time whether it took the proposal") from error
@@ -263,6 +263,20 @@ class Requests:
         finally:
             proposals.deadlines.remove(proposal)
             proposals.batches.pop(proposal, None)
+
+    def _why_late(self, term: int, index: int) -> str:
+        """Return the end of a sentence that says whether an overdue entry waits for its commit or for `apply`."""
+        core = self._core
+        if index <= core.commit and core.term_at(index) == term:
+            applied = self._driver.replica.machines.index
+            return f"is committed, but was not applied in time: `apply` on {core.node_id} has reached entry {applied}"
+        voters = [] if core.leadership is None else core.leadership.voters
+        slow = [voter.node_id for voter in voters if 0 < voter.commit_limit < index <= voter.match_index]
+        if core.commit_limit < index and self._driver.replica.machines.index < core.commit:
+            slow.append(core.node_id)
+        if slow:
+            return f"was not committed in time: `apply` is behind on {', '.join(map(str, slow))}"
+        return "was not committed in time"
 
     # ------------------------------------------------------------ reads
 

@@ -33,7 +33,7 @@ _TERMINAL_INTERVAL, _LOG_INTERVAL = 1.0, 30.0
 @click.option("--fleet", type=WholeNumber(2, 10_000), help="Measure the directory on etcd with this many nodes.")
 @click.option("--seeds", type=WholeNumber(1), default=100, show_default=True, help="Number of runs.")
 @click.option("--first-seed", type=WholeNumber(0), default=0, show_default=True, help="Seed of the first run.")
-@click.option("--nodes", type=WholeNumber(1, 9), help="Initial cluster size. Default: alternately 3 and 5.")
+@click.option("--nodes", type=WholeNumber(1, 9), help="Initial cluster size. Default: mostly 3 and 5 in turn.")
 @click.option("--steps", type=WholeNumber(1), default=2000, show_default=True, help="Events with faults in each run.")
 @click.option("--jobs", type=WholeNumber(1), help="Number of processes. Default: one for each processor.")
 @click.option("--brief", is_flag=True, help="Do not shrink a failing run.")

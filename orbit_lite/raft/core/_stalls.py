@@ -4,7 +4,8 @@ Heartbeats are small and have a connection of their own, so they pass where entr
 loses large packets. They would keep a leader in office that can commit nothing.
 
 A follower takes entries when it confirms some, when the search for its matching entry gets ahead, when it stores a
-chunk of a snapshot, and while the transport sees their bytes arrive. So a thin link is no stall.
+chunk of a snapshot, and while the transport sees their bytes arrive. So a thin link is no stall. A proxy may hide
+that bytes arrive, so the wait also depends on the request's size; see `Patience`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 from orbit_lite.raft.core.progress import Progress, ProgressState
 from orbit_lite.raft.core.state import Leadership, RaftState
 
-__all__ = ["find_successor", "note_movement", "stall_seconds"]
+__all__ = ["can_be_replaced", "find_successor", "note_commits", "note_movement", "stall_seconds"]
 
 #: Election timeouts for a follower that may be working unseen: its disk writes, or the transport reports no bytes.
 _LONG_PATIENCE = 5
@@ -29,6 +30,27 @@ def note_movement(raft: RaftState, leadership: Leadership) -> None:
             progress.taken_at = raft.now
         elif raft.moved_at is not None:
             progress.taken_at = max(progress.taken_at, raft.moved_at(progress.node_id))
+
+
+def note_commits(raft: RaftState) -> None:
+    """After a resignation, count the bytes that any leader has committed since, which end the longer wait."""
+    patience = raft.patience
+    if patience.factor > 1:
+        is_compacted = raft.counted_commit < raft.log.base_index
+        size = patience.missing_bytes if is_compacted else raft.log.wire_bytes(raft.counted_commit, raft.commit)
+        patience.note_success(size)
+        raft.counted_commit = raft.commit
+
+
+def can_be_replaced(raft: RaftState, leadership: Leadership) -> bool:
+    """Return whether the other voters that answer are a majority without this leader.
+
+    Otherwise a resignation cannot help: a successor would need this node's vote, which goes to no shorter log. It would
+    only end the reads, which need a committed entry of the leader's term.
+    """
+    since = raft.now - raft.config.election_timeout_min  # a voter that has died during the wait must not count
+    heard = sum(progress.last_contact > since for progress in leadership.voters)
+    return 2 * heard > leadership.counts_itself + len(leadership.voters)
 
 
 def stall_seconds(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
@@ -49,11 +71,13 @@ def find_successor(raft: RaftState, leadership: Leadership) -> Progress | None:
     *stalled* voters, which answer heartbeats but get no entries. A voter that does get the entries is not chosen,
     because it may be on the leader's side of that link, and would then have the same problem.
 
-    Return None if entries reach a majority, or if no voter is stalled.
+    Return None if entries reach a majority, if no voter is stalled, or if the others cannot elect a leader.
     """
     voters, own_vote = leadership.voters, leadership.counts_itself
     reached = own_vote + sum(raft.now < _overdue_at(raft, leadership, progress) for progress in voters)
     if 2 * reached > own_vote + len(voters):
+        return None
+    if not can_be_replaced(raft, leadership):
         return None
     stalled = [progress for progress in voters if stall_seconds(raft, leadership, progress)]
     return max(stalled, key=lambda progress: progress.match_index, default=None)
@@ -62,5 +86,5 @@ def find_successor(raft: RaftState, leadership: Leadership) -> Progress | None:
 def _overdue_at(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
     """Return the time after which a follower that has accepted no further entries counts as stalled."""
     is_unseen = raft.moved_at is None or progress.is_writing or progress.state is ProgressState.SNAPSHOT
-    patience = raft.config.election_timeout_max * (_LONG_PATIENCE if is_unseen else 1)
-    return max(progress.taken_at, leadership.grace) + patience
+    base = raft.config.election_timeout_max * (_LONG_PATIENCE if is_unseen else 1)
+    return max(progress.taken_at, leadership.grace) + raft.patience.seconds(base, progress.request_bytes)

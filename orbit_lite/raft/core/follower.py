@@ -138,6 +138,8 @@ def append_entries(raft: RaftState, request: AppendEntriesRequest, token: object
         index = request.prev_log_index + len(request.entries)
         raft.commit = max(raft.commit, min(request.leader_commit, index))
         success, last, write = True, raft.log.last_index, raft.write_of(index)
+        if raft.commit_limit < index:
+            last = raft.commit_limit  # the leader recognises a limit, because the log cannot end before `index`
     if token is not NOTICE:
         raft.answer(token, AppendEntriesResponse(raft.term, success, raft.node_id, last), write=write)
 

@@ -104,6 +104,7 @@ def _send_chunk(raft: RaftState, progress: Progress) -> None:
     if progress.snapshot is not None:
         request = InstallSnapshotRequest(raft.term, raft.node_id, progress.snapshot, progress.snapshot_offset)
         raft.send(progress.node_id, request)
+        progress.sent_bytes = min(raft.config.snapshot_chunk_bytes, progress.snapshot.size - progress.snapshot_offset)
         progress.wait(_retry_at(raft))
 
 
@@ -125,7 +126,7 @@ def appended(
         if progress.reject(prev_log_index, hint):
             progress.taken_at = raft.now
         return False
-    progress.is_writing = response.last_log_index > max(progress.match_index, prev_log_index + len(request.entries))
+    _note_backlog(progress, prev_log_index + len(request.entries), response.last_log_index)
     if not request.entries and progress.state is ProgressState.PROBE and raft.is_carrying(progress.node_id):
         return False  # a heartbeat has overtaken the probe, whose entries must not be sent again
     index = prev_log_index + len(request.entries)
@@ -137,6 +138,24 @@ def appended(
     if progress.state is ProgressState.SNAPSHOT and progress.match_index >= log.base_index:
         progress.become_replicate()
     return is_news
+
+
+def _note_backlog(progress: Progress, confirmed: int, reported: int) -> None:
+    """Record what a follower's successful answer says about the entries that it has yet to write or to apply.
+
+    Args:
+        confirmed: the last entry that the answer confirms.
+        reported: the answer's `last_log_index`: the end of the follower's log, or its commit limit if that is below
+            `confirmed`. A peer that reports 0 has no limit.
+    """
+    if 0 < reported < confirmed:
+        progress.commit_limit = reported
+        progress.is_writing = True  # the answer does not tell, so assume the case with the longer wait
+    else:
+        if confirmed >= progress.match_index:
+            progress.commit_limit = 0
+        known = progress.next_index - 1 if progress.state is ProgressState.PROBE else progress.match_index
+        progress.is_writing = reported > max(known, confirmed)
 
 
 def installed(

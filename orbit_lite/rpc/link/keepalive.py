@@ -59,6 +59,7 @@ class Watched(Protocol):
     last_received: float
     pinged_at: float | None
     challenged_at: float
+    busy_until: float
     gives_up_at: float
     is_hurried: bool
 
@@ -162,6 +163,8 @@ class KeepAlive:
         Depending on how long the peer has been silent, this sends a PING or an empty SETTINGS frame as a test,
         stops new calls on the connection, or closes the connection.
         """
+        if now < connection.busy_until:
+            return min(connection.busy_until, now + self._early)
         since = connection.unanswered_since
         overdue_at = math.inf if since is None else since + self._interval
         if connection.challenged_at < overdue_at <= now:

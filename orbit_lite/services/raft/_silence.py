@@ -1,6 +1,7 @@
 """Time limits that count silence, not duration: on a slow link, a large message takes as long as it needs.
 
 A server acknowledges a long request while it arrives. So if a connection receives nothing, no request is moving on it.
+A proxy or grpclib's server hides those acknowledgements, so callers add time for a request's size; see `Patience`.
 """
 
 from __future__ import annotations
@@ -39,7 +40,9 @@ async def unless_silent(answer: Awaitable[R], connection: Connection, timeout: f
     except OrbitError:
         raise
     except asyncio.TimeoutError as error:  # noqa: UP041  # the plain name is that of our own error
-        raise TimeoutError(f"{connection.peer} did not answer in {timeout:g} s", executed=Executed.MAYBE) from error
+        raise TimeoutError(
+            f"{connection.peer} did not answer in {round(timeout, 1):g} s", executed=Executed.MAYBE
+        ) from error
     finally:
         timer.cancel()
 

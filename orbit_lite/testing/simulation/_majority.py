@@ -1,4 +1,6 @@
-"""Checks the law of progress: while a majority can exchange every message, commands commit, and members apply them.
+"""Checks that a majority that can exchange every message gets ahead, and that no needless election disturbs it.
+
+The laws are `progress`, `stable leader`, `available reads` and `bounded lag`; `invariants.RULES` states them.
 
 The other runs drive Raft's core themselves. Here each member is a whole `RaftConsensus` in a process of its own,
 because its driver decides which requests leave, and how long applying holds up the event loop.
@@ -25,7 +27,16 @@ from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan
 from orbit_lite.testing.simulation._kernel.network import Call, Network, Weather, between, links, settle
 from orbit_lite.testing.simulation._kernel.process import Process
 
-HARDSHIPS = "large messages lost", "distant member under steady reads", "slow apply", "thin links"
+HARDSHIPS = (
+    "large messages lost",
+    "distant member under steady reads",
+    "slow apply",
+    "thin links",
+    "links that hide their progress",
+    "large messages lost without a successor",
+    "unequal apply under steady writes",
+    "needed member replays its log",
+)
 
 _APPLIED = 1  # kind of step
 #: Seconds after which the cluster has its leader, and the hardship begins.
@@ -38,6 +49,8 @@ _MTU, _LARGE = 1400, bytes(5000)
 _RECOVERY = {True: 5.0, False: 15.0}
 #: Seconds for which the machines work, or a command travels: longer than any election timeout.
 _LONG = 4.0
+#: Seconds of applying by which a majority may be behind the commits: the longest election timeout.
+_MAX_LAG = 2.0
 
 
 class _Request(Call):
@@ -54,9 +67,8 @@ class _Request(Call):
         self._ask = ask
         self._target = target
         link = source.name, target.name, ""
-        super().__init__(
-            source.network, link, self._arrive, partial(source.process.post, settle, self.answer), _TIMEOUT
-        )
+        super().__init__(source.network, link, self._arrive, partial(source.process.post, settle, self.answer))
+        source.network.enqueue(link, 0, _TIMEOUT, self.expire)  # no time limit runs while its bytes move
 
     def on_lost(self) -> None:
         self.is_moving = False
@@ -120,7 +132,7 @@ class _ReportingTransport(_Transport):
 
     def _moved_at(self, target: NodeId) -> float:
         is_moving = any(request.is_moving for request in self._open.get(target, ()))
-        return self._member.process.time() if is_moving else -inf
+        return self._member.process.time() if is_moving and not self._member.is_behind_proxy else -inf
 
 
 class _Member:
@@ -128,6 +140,7 @@ class _Member:
 
     Attributes:
         apply_seconds: for how many seconds applying one command blocks the process.
+        is_behind_proxy: whether its transport sees none of its bytes move.
     """
 
     def __init__(self, node_id: NodeId, founders: list[NodeId], network: Network[_Member], process: Process) -> None:
@@ -135,9 +148,21 @@ class _Member:
         self.network = network
         self.process = process
         self.apply_seconds = 0.0
+        self.is_behind_proxy = False
         self.applied: list[int] = []
-        self.node = RaftConsensus(node_id, founders, store=MemoryLogStore(), machines={"m": self})
-        self.node.tell(partial(process.world.note, self.name))
+        self._new_node = partial(RaftConsensus, node_id, founders, store=MemoryLogStore(), machines={"m": self})
+        self.node = self._new_node()
+
+    async def start(self, transport: _Transport) -> None:
+        self.node.tell(partial(self.process.world.note, self.name))
+        await self.node.start(transport)
+
+    async def restart(self, transport: _Transport) -> None:
+        """Start a new node on the same store, which applies the whole log again."""
+        await self.node.stop()
+        self.applied.clear()
+        self.node = self._new_node()
+        await self.start(transport)
 
     def apply(self, index: int, data: bytes) -> bytes:
         self.applied.append(index)
@@ -156,7 +181,7 @@ class _Member:
 class MajoritySimulation(Driver):
     """Checks that a Raft cluster keeps committing and applying commands under one lasting fault, such as slow links.
 
-    The cluster has three or more nodes with default settings. The seed chooses the fault from `HARDSHIPS`.
+    The cluster has two or more nodes with default settings. The seed chooses the fault from `HARDSHIPS`.
     """
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
@@ -165,6 +190,7 @@ class MajoritySimulation(Driver):
         self._network = Network[_Member](world.after, world.stream("network"), world.coverage)
         self._network.weather = Weather(minimum_delay=0.001, maximum_delay=0.001)  # in order, as on a connection
         self._reports_bytes = world.stream("transport").random() < 0.7
+        self._transport = _ReportingTransport if self._reports_bytes else _Transport
         self._members: list[_Member] = []
         self._calls = 0
         self._end = _SETTLED + 1  # unless a hardship has begun by then
@@ -175,19 +201,28 @@ class MajoritySimulation(Driver):
             member = _Member(node_id, founders, self._network, Process(self.world, node_id.key))
             self._network.hosts[member.name] = member
             self._members.append(member)
-            transport = _ReportingTransport(member) if self._reports_bytes else _Transport(member)
-            member.process.spawn(member.node.start(transport))
+            member.process.spawn(member.start(self._transport(member)))
 
     def _draw_actions(self) -> Iterable[Action]:
         random = self.world.stream("faults")
-        return [Action(_SETTLED, random.choice(HARDSHIPS), (random.random(), random.random(), random.random()))]
+        hardships = HARDSHIPS if self.founders > 2 else HARDSHIPS[1:]  # of two members, no majority is left
+        return [Action(_SETTLED, random.choice(hardships), (random.random(), random.random(), random.random()))]
 
     def _act(self, action: Action) -> None:
         leader, *followers = sorted(self._members, key=lambda member: not member.node.is_leader())
         self._end = inf
         self.world.coverage[action.kind] += 1
         self.world.note("fault", f"{action.kind}, while {leader.name} leads")
-        begin = self._lose_large_messages, self._read_far_away, self._slow_down_apply, self._narrow_links
+        begin = (
+            self._lose_large_messages,
+            self._read_far_away,
+            self._slow_down_apply,
+            self._narrow_links,
+            self._hide_progress,
+            self._leave_no_successor,
+            self._write_to_unequal_members,
+            self._replay_log,
+        )
         begin[HARDSHIPS.index(action.kind)](leader, followers, *action.draws)
 
     # ---------------------------------------------------------------- hardships
@@ -240,12 +275,65 @@ class MajoritySimulation(Driver):
         self._propose(leader, _LARGE)
         self._expect(self._members, 1, 2 * _LONG)
 
-    # ---------------------------------------------------------------- callers, and the law
+    def _hide_progress(self, leader: _Member, followers: list[_Member], thin: float, *_: float) -> None:
+        """Send a large command over thin links that show no moving bytes.
+
+        At 1 Mbit/s, expect no election. On thinner links, leaders may resign, but the command must commit in the end.
+        """
+        for member in self._members:
+            member.is_behind_proxy = True
+        is_too_thin = thin >= 0.5
+        self._network.rate = 25_000 if is_too_thin else 125_000
+        self._propose(leader, bytes(int(self._network.rate * _LONG)))
+        seconds = 10 * _LONG * len(self._members) if is_too_thin else 2 * _LONG
+        self._expect(self._members, 1, seconds, may_elect=is_too_thin)
+
+    def _leave_no_successor(self, leader: _Member, followers: list[_Member], *_: float) -> None:
+        """Lose the leader's large messages while no majority exists without the leader. Expect reads to go on."""
+        readers = [leader, *self._keep_bare_majority(followers)]
+        self._network.lose_large(links([leader.name], self._network.hosts), _MTU)
+        self._propose(leader, _LARGE)
+        self._end = self.world.now + _RECOVERY[self._reports_bytes]
+        for member in readers:
+            member.process.spawn(self._expect_reads(member))
+
+    def _write_to_unequal_members(self, leader: _Member, followers: list[_Member], who: float, *_: float) -> None:
+        """Write steadily on a quick member, while a majority applies slowly. Expect that majority to keep up."""
+        quick = leader if who < 0.5 else followers[0]
+        for member in self._members:
+            member.apply_seconds = 0.004 if member is quick else 0.1
+        for _writer in range(4):
+            quick.process.spawn(self._keep_writing(quick, 15))
+        self._expect(self._members, 60, 2 * _LONG)
+        self._watch_lag(leader)
+
+    def _replay_log(self, leader: _Member, followers: list[_Member], *_: float) -> None:
+        """Restart a member that the majority needs, with 15 s of log to apply. Expect writes to go on meanwhile."""
+        needed = self._keep_bare_majority(followers)[0]
+        for _command in range(150):
+            self._propose(leader, b"small")
+
+        def restart() -> None:
+            needed.apply_seconds = 0.1
+            needed.process.spawn(needed.restart(self._transport(needed)))
+            leader.process.spawn(self._keep_writing(leader, 10))
+
+        self.world.after(0.5, self._propose, leader, b"small")  # its write stores the commit index
+        self.world.after(1.0, restart)
+        self._expect([leader], 161, 2 * _LONG)
+
+    def _keep_bare_majority(self, followers: list[_Member]) -> list[_Member]:
+        """Cut off as many followers as the cluster can spare, and return the other followers."""
+        spare = len(followers) // 2
+        self._network.cut(between([member.name for member in followers[:spare]], self._network.hosts))
+        return followers[spare:]
+
+    # ---------------------------------------------------------------- callers, and the laws
 
     def _propose(self, member: _Member, command: bytes) -> None:
         async def propose() -> None:
             with suppress(OrbitError):  # `_expect` notices
-                await member.node.propose("m", command)
+                await member.node.propose("m", command, timeout=None)
 
         self._calls += 1
         member.process.spawn(propose())
@@ -256,6 +344,31 @@ class MajoritySimulation(Driver):
             with suppress(OrbitError):
                 await member.node.read()
             await asyncio.sleep(pause)
+
+    async def _keep_writing(self, member: _Member, count: int) -> None:
+        for _ in range(count):
+            self._calls += 1
+            with suppress(OrbitError):  # `_expect` notices
+                await member.node.propose("m", b"small")
+
+    async def _expect_reads(self, member: _Member) -> None:
+        while not self.is_healing:
+            self._calls += 1
+            try:
+                await member.node.read(timeout=1.0)
+            except OrbitError as error:
+                self.world.fail("available reads", f"nobody else can lead, and a read on {member.name} fails: {error}")
+            await asyncio.sleep(0.5)
+
+    def _watch_lag(self, leader: _Member) -> None:
+        """Keep checking, in the background, how long a majority would need to apply all that is committed."""
+        commit = leader.node.core.commit
+        lags = sorted((commit - member.node.applied_index) * member.apply_seconds for member in self._members)
+        lag = lags[len(lags) // 2]
+        if lag > _MAX_LAG:
+            self.world.fail("bounded lag", f"a majority needs {lag:.1f} s to apply what is committed")
+        elif not self.is_healing:
+            self.world.after(0.05, self._watch_lag, leader)
 
     def _expect(self, members: list[_Member], count: int, seconds: float, *, may_elect: bool = False) -> None:
         """Keep checking, in the background, whether each of `members` has applied `count` commands.
@@ -268,7 +381,7 @@ class MajoritySimulation(Driver):
         def look() -> None:
             lacking = [member.name for member in members if len(member.applied) < count]
             if self._term() != term and not may_elect:
-                world.fail("progress", "the leader was lost, although all members can exchange every message")
+                world.fail("stable leader", "the leader was lost, although all members can exchange every message")
             elif not lacking:
                 self._end = world.now
             elif world.now > deadline:

@@ -76,11 +76,14 @@ def run_seed(
     instead. It checks that commands keep being committed and applied while a majority can exchange every message.
 
     Args:
-        nodes: the number of nodes at the start. None takes 3 for even seeds and 5 for odd seeds.
+        nodes: the number of nodes at the start. None takes 3 for even seeds and 5 for odd seeds, but 2 for every
+            third `MajoritySimulation`.
     """
-    nodes = nodes or (5 if seed % 2 else 3)
     is_default = state_machine is KeyValueMachine and workload is None and config in {None, SimulationConfig()}
-    if seed % 15 == 14 and nodes >= 3 and is_default:
+    if not nodes and is_default and seed % 45 == 44:
+        nodes = 2
+    nodes = nodes or (5 if seed % 2 else 3)
+    if seed % 15 == 14 and nodes >= 2 and is_default:
         return MajoritySimulation(seed, nodes, plan or full_plan(config), traced=traced).run()
     return Simulation(
         seed,

@@ -6,7 +6,8 @@ from dataclasses import replace
 import pytest
 
 from orbit_lite.model import AppendEntriesRequest, NodeId
-from orbit_lite.raft import RaftConfig, Role, TimeoutNowRequest
+from orbit_lite.raft import Outgoing, RaftConfig, Role, TimeoutNowRequest
+from orbit_lite.raft.core._patience import Patience
 from orbit_lite.raft.metrics import RaftMetrics
 
 N2, N3 = NodeId("n2"), NodeId("n3")
@@ -16,11 +17,11 @@ N2, N3 = NodeId("n2"), NodeId("n3")
 def lead(solo):
     """Return a function that makes a leader with one new entry, whose transport sees no bytes move."""
 
-    def make(**options):
+    def make(command="a", **options):
         node = solo(**options).lead()
         node.core.moved_at = lambda _: -math.inf
         node.out.clear()
-        node.propose("a")
+        node.propose(command)
         return node
 
     return make
@@ -131,3 +132,52 @@ def test_small_entries_that_are_refused_for_lack_of_a_lost_entry_do_not_count(le
         node.out = [sent for sent in node.out if not sent.request.entries]
         run(node, 0.1)
     assert node.now < began + 2.5
+
+
+@pytest.mark.parametrize(("size", "silent"), [(2, ()), (3, {N3}), (4, {N3}), (5, {N2, N3})])
+def test_it_stays_if_the_others_are_no_majority_without_it(lead, size, silent):
+    node = lead(size=size)
+    assert run(node, 15, silent=silent) is None
+    assert stalls(node)
+
+
+def test_it_stays_with_a_hung_disk_if_nobody_else_can_be_elected(solo):
+    node = solo(size=2).lead()
+    node.core.duties.begin_write(node.now)
+    assert run(node, 15, reached={N2}) is None
+
+
+def test_it_waits_as_long_as_a_slow_link_needs_for_the_request(lead):
+    assert 12.5 < run(lead("a" * 1_000_000), 20) < 13.1
+
+
+def test_a_new_leader_does_not_take_the_old_entries_of_followers_for_a_write(lead):
+    node = lead()
+    for progress in node.core.leadership.voters:
+        progress.match_index = 0
+        progress.become_probe(node.core.last_index)
+    sent = Outgoing(N2, AppendEntriesRequest(node.core.term, node.core.node_id, 0, 0, (), 0))
+    node.reply(sent, replace(node.success(sent), last_log_index=node.core.last_index - 1))
+    assert not node.core.leadership.progress[N2].is_writing
+
+
+@pytest.mark.parametrize(("has_committed", "seconds"), [(False, 4), (True, 2)])
+def test_the_wait_after_a_resignation_is_doubled_until_the_next_commit(lead, has_committed, seconds):
+    resigned, node = lead(), lead()
+    run(resigned, 5)
+    node.core.patience = resigned.core.patience
+    node.core.counted_commit = resigned.core.counted_commit
+    if has_committed:
+        run(node, 1, reached={N2, N3})
+        node.propose("b")
+    assert run(node, 10) == pytest.approx(seconds, abs=0.4)
+
+
+def test_small_requests_between_the_attempts_of_a_large_request_do_not_end_the_doubling():
+    patience = Patience()
+    for _ in range(2):
+        patience.note_failure(125_000)
+        patience.note_success(200)
+    assert patience.seconds(2, 125_000) == 12
+    patience.note_success(125_000)
+    assert patience.seconds(2, 125_000) == 3

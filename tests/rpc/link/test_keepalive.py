@@ -27,6 +27,7 @@ class Watched:
         self.gives_up_at = 0.0
         self.challenged_at = -math.inf
         self.is_hurried = False
+        self.busy_until = -math.inf
         self.is_worth_a_ping = wanted
         self.may_be_asked_early = True
         self.unanswered_since = None
@@ -119,6 +120,17 @@ def test_a_call_that_waits_is_reason_enough_for_an_early_ping_and_then_for_doubt
         asked = 500.0 + EARLY
         given_up = GIVEN_UP.replace("10", "40")
         assert watched.told == [("ping", asked), ("doubt", asked + DOUBT), (given_up, asked + 40.0)]
+
+    run(scenario())
+
+
+def test_a_connection_is_not_tested_while_a_large_request_may_be_moving() -> None:
+    async def scenario() -> None:
+        watched = Watched()
+        watched.busy_until = 60.0
+        keep_alive(watched).hurry(watched)
+        await asyncio.sleep(65.0)
+        assert watched.told == [("ping", 60.0), ("doubt", 60.0 + DOUBT)]
 
     run(scenario())
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from orbit_lite.raft import exchange, replica
-from orbit_lite.raft.core import _stalls
+from orbit_lite.raft import _pace, exchange, replica
+from orbit_lite.raft.core import _patience, _stalls
 from orbit_lite.testing.simulation import Action, Plan, explain, run_seed
 from orbit_lite.testing.simulation._majority import HARDSHIPS
 
-LOSS, READS, APPLY, THIN = HARDSHIPS
+LOSS, READS, APPLY, THIN, HIDDEN, NO_SUCCESSOR, UNEQUAL, REPLAY = HARDSHIPS
 SEED = 29  # its transport reports moving bytes
 
 
-def run(hardship, draws=(0.0, 0.9, 0.0)):
-    return run_seed(SEED, 3, plan=Plan(1, 1, (Action(10.0, hardship, draws),)))
+def run(hardship, draws=(0.0, 0.9, 0.0), nodes=3):
+    return run_seed(SEED, nodes, plan=Plan(1, 1, (Action(10.0, hardship, draws),)))
 
 
 @pytest.mark.parametrize("hardship", HARDSHIPS)
@@ -24,17 +24,32 @@ def test_commands_commit_and_reach_the_members(hardship):
     assert report.coverage[hardship] == 1
 
 
+@pytest.mark.parametrize("hardship", [HIDDEN, NO_SUCCESSOR, UNEQUAL])
+def test_the_laws_hold_in_a_cluster_of_two(hardship):
+    report = run(hardship, (0.9, 0.0, 0.0), nodes=2)
+    assert not report.problem
+    assert report.coverage[hardship] == 1
+
+
 @pytest.mark.parametrize(
-    ("hardship", "module", "name", "without"),
+    ("hardship", "module", "name", "without", "law"),
     [
-        (LOSS, _stalls, "find_successor", lambda *_: None),
-        (THIN, _stalls, "note_movement", lambda *_: None),
-        (APPLY, replica, "_SLICE", 1000),
+        (LOSS, _stalls, "find_successor", lambda *_: None, "progress"),
+        (THIN, _stalls, "note_movement", lambda *_: None, "stable leader"),
+        (APPLY, replica, "_SLICE", 1000, "stable leader"),
+        (HIDDEN, _patience, "SLOW_LINK", 1e12, "stable leader"),
+        (NO_SUCCESSOR, _stalls, "can_be_replaced", lambda *_: True, "available reads"),
+        (UNEQUAL, _pace.Pace, "record", lambda *_: None, "bounded lag"),
+        (REPLAY, _pace, "_SHARE_WHILE_BEHIND", 0, "progress"),
     ],
 )
-def test_a_rule_that_is_taken_out_is_missed(monkeypatch, hardship, module, name, without):
+def test_a_rule_that_is_taken_out_is_missed(monkeypatch, *, hardship, module, name, without, law):
     monkeypatch.setattr(module, name, without)
-    assert run(hardship).rule == "progress"
+    assert run(hardship).rule == law
+
+
+def test_a_command_commits_in_the_end_on_a_hidden_link_that_is_too_thin_for_the_first_wait():
+    assert not run(HIDDEN, (0.9, 0.0, 0.0)).problem
 
 
 def test_rounds_for_reads_leave_the_places_of_all_other_requests_free(monkeypatch):
