@@ -43,6 +43,7 @@ from orbit_lite.http2.hpack import HpackFault, Reader, ReadTable
 from orbit_lite.model import AddressableReference, Key, KeyKind, NodeId, StringKey
 from orbit_lite.raft.core.configurations import decode_configuration
 from orbit_lite.rpc import Endpoint
+from orbit_lite.rpc.wire._grpc_web import Base64Reader, ResponseReader, trailers_frame
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.details import decode_details
 from orbit_lite.rpc.wire.framing import MessageReader
@@ -251,6 +252,15 @@ def outcome(*fields: tuple[str, str]) -> object:
 
 
 TRANSPORT: dict[str, Case] = {
+    "gRPC-Web: empty messages": (bytes, lambda body: ResponseReader().feed(body)),
+    "gRPC-Web: many trailers": (
+        lambda size: trailers_frame([("a", "b")] * (size // 16)),
+        lambda body: ResponseReader().feed(body),
+    ),
+    "gRPC-Web: base64 with much padding": (
+        lambda size: times(b"AA==", size),
+        lambda body: Base64Reader().feed(body, True),
+    ),
     "HTTP/2: small frames": (request, connection()),
     "HTTP/2: small frames, a few bytes at a time": (request, connection(step=11)),
     "HTTP/2: one frame, a few bytes at a time": (lambda size: frame(9, 0, 1, b"x" * size), connection(step=16)),

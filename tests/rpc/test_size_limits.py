@@ -5,6 +5,7 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import ResourceExhausted, ServerConfig, TransportConfig
 from tests.rpc.conftest import PATH
+from tests.rpc.web.hosting import both_carriers
 
 
 async def sized_reply(call):
@@ -24,6 +25,7 @@ async def sized_reply(call):
         ({"config": TransportConfig(max_message_size=50)}, 50, 50),
     ],
 )
+@both_carriers
 async def test_each_direction_takes_its_limit_and_no_byte_more(serve, options, max_request, max_reply, is_stream):
     served = await serve(sized_reply, **options)
 

@@ -12,6 +12,7 @@ from grpclib.const import Cardinality
 from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, NotFound, RetryConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.telemetry import tracing
+from tests.rpc.web.hosting import both_carriers
 
 PATH, NAME = "/test.Echo/Call", "test.Echo/Call"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -32,7 +33,7 @@ def traced(serve: Any) -> Callable[..., Any]:
 
     async def make(func: Any = echo, *, ratio: float = 0.0, decided_by: str = "", **options: Any) -> str:
         served = await serve(func, tracing=CallTracing(ratio, decided_by=decided_by), **options)
-        return f"127.0.0.1:{served.server.port}"
+        return served.channel.endpoint.url
 
     return make
 
@@ -59,6 +60,7 @@ async def test_a_call_has_a_span_on_each_side(traced: Any, spans: Any) -> None:
     assert ok_there.context.trace_id == ok.context.trace_id != bad.context.trace_id
 
 
+@both_carriers
 async def test_each_retry_has_a_span_below_that_of_the_call(traced: Any, spans: Any) -> None:
     attempts = []
 
@@ -95,6 +97,7 @@ async def test_a_stream_has_a_span_that_ends_when_the_caller_leaves(traced: Any,
     assert "CLIENT" in {told(span)[0] for span in spans.get_finished_spans()}
 
 
+@both_carriers
 async def test_a_server_continues_its_callers_trace(traced: Any, spans: Any) -> None:
     async with Channel.from_url(await traced()) as channel:
         await channel.unary_unary(PATH, StringValue("a"), StringValue, metadata={"traceparent": PARENT})
@@ -103,6 +106,7 @@ async def test_a_server_continues_its_callers_trace(traced: Any, spans: Any) -> 
     assert (f"{span.context.trace_id:032x}", f"{span.parent.span_id:016x}") == tuple(PARENT.split("-")[1:3])
 
 
+@both_carriers
 async def test_a_server_may_begin_traces_but_not_for_callers_that_have_decided(traced: Any, spans: Any) -> None:
     async with Channel.from_url(await traced(ratio=1.0, decided_by="orbit-cluster")) as channel:
         await channel.unary_unary(PATH, StringValue("a"), StringValue, metadata={"orbit-cluster": "default"})
@@ -112,12 +116,14 @@ async def test_a_server_may_begin_traces_but_not_for_callers_that_have_decided(t
     assert span.parent is None
 
 
+@both_carriers
 async def test_without_tracing_a_trace_ends_here(serve: Any, spans: Any) -> None:
     served = await serve(echo)
     await served.unary("a", metadata={"traceparent": PARENT})
     assert spans.get_finished_spans() == ()
 
 
+@both_carriers
 async def test_the_attempts_of_a_balanced_call_have_a_common_parent(traced: Any, spans: Any) -> None:
     hedging = {"maxAttempts": 2, "hedgingDelay": "20s", "nonFatalStatusCodes": ["NOT_FOUND"]}
     config = {"methodConfig": [{"name": [{}], "hedgingPolicy": hedging}]}

@@ -14,6 +14,10 @@ from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.rpc.wire.serialization import Coded
 
+#: The files with messages whose JSON is no object.
+_NO_OBJECTS = {
+    f"google/protobuf/{name}.proto" for name in ("duration", "field_mask", "struct", "timestamp", "wrappers")
+}
 _dump = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
 
 
@@ -48,7 +52,7 @@ def _write_google(message: Any, cls: Any, json_format: Any) -> bytes:
 def _read_google(data: bytes, cls: Any, json_format: Any) -> object:
     try:
         value = json.loads(data)
-        if not isinstance(value, dict) and cls.DESCRIPTOR.file.package != "google.protobuf":
+        if not isinstance(value, dict) and cls.DESCRIPTOR.file.name not in _NO_OBJECTS:
             raise TypeError("expected an object")  # ParseDict would take a text or a list for unknown fields
         return json_format.ParseDict(value, cls(), ignore_unknown_fields=True, descriptor_pool=cls.DESCRIPTOR.file.pool)
     except Exception as error:  # noqa: BLE001  # it raises many classes for values that do not fit

@@ -31,6 +31,8 @@ _END_STREAM = 0x02
 _HTTP_STATUS = 200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401
 _OF_TRANSPORT = frozenset({":status", "content-type", "content-encoding", "grpc-accept-encoding", "grpc-encoding"})
 _NO_METADATA = _OF_TRANSPORT | {"grpc-status", "grpc-message", DETAILS}
+_OF_GRPC_WEB = frozenset({"content-type", "x-grpc-web"})
+_OF_CONNECT = frozenset({"content-type", "connect-protocol-version", "connect-timeout-ms"})
 _OK_FRAME = trailers_frame(OK_TRAILERS)
 
 
@@ -60,8 +62,8 @@ class Form:
 
     @classmethod
     def request_fields(cls, fields: Headers) -> Headers:
-        """Return the request's headers as gRPC has them. Raises HttpRefusal."""
-        return _without(frozenset({"x-grpc-web"}), fields)
+        """Return the request's headers as gRPC has them, except for the content type. Raises HttpRefusal."""
+        return _without(_OF_GRPC_WEB, fields)
 
     def feed(self, data: bytes, ends: bool) -> bytes:
         """Return a piece of the request's body as gRPC has it. Raises ValueError."""
@@ -127,8 +129,7 @@ class Connect(Form):
             if not re.fullmatch("[0-9]{1,10}", timeout):
                 raise HttpRefusal(400, "connect-timeout-ms must have one to ten digits")
             translated.append(("grpc-timeout", encode_timeout(int(timeout) / 1000) if int(timeout) else "0m"))
-        used = frozenset({"connect-protocol-version", "connect-timeout-ms", cls.encoding_header, cls.accept_header})
-        return *translated, *_without(used, fields)
+        return *translated, *_without(_OF_CONNECT | {cls.encoding_header, cls.accept_header}, fields)
 
 
 class ConnectStream(Connect):

@@ -41,6 +41,7 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.client.call import RESENDS
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.stream import BURST
+from tests.rpc.web.hosting import both_carriers
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
@@ -567,6 +568,7 @@ async def test_a_complete_answer_outlives_the_deadline(serve: Serve) -> None:
 # ---------------------------------------------------------------- leaving and cancelling
 
 
+@both_carriers
 async def test_leaving_a_stream_of_replies_early_cancels_the_call(serve: Serve) -> None:
     cancelled = asyncio.Event()
 
@@ -588,6 +590,7 @@ async def test_leaving_a_stream_of_replies_early_cancels_the_call(serve: Serve) 
     assert not next(iter(served.channel.dialer.connections)).streams
 
 
+@both_carriers
 async def test_a_cancelled_caller_cancels_the_handler_and_leaves_nothing(serve: Serve) -> None:
     started, cancelled = asyncio.Event(), asyncio.Event()
 
@@ -629,6 +632,7 @@ async def test_cancel_ends_the_call_for_all_who_wait(serve: Serve) -> None:
                 await late
 
 
+@both_carriers
 async def test_an_error_in_the_block_is_not_replaced(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await asyncio.Event().wait()
@@ -646,6 +650,7 @@ async def test_an_error_in_the_block_is_not_replaced(serve: Serve) -> None:
             await fail(replies=replies)
 
 
+@both_carriers
 async def test_an_error_status_is_raised_on_leaving_if_it_was_not_met_before(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await stream.recv_message()
@@ -809,6 +814,7 @@ async def test_send_all_raises_for_messages_that_it_cannot_send(serve: Serve) ->
         assert [message.value async for message in call] == ["one"]
 
 
+@both_carriers
 async def test_send_all_sends_one_message_of_a_unary_request(serve: Serve) -> None:
     served = await serve(chat, Cardinality.UNARY_STREAM)
     async with served.call() as call:
@@ -854,6 +860,7 @@ async def test_a_message_that_cannot_be_sent_does_not_end_the_call(serve: Serve)
         assert [message.value async for message in call] == ["fits"]
 
 
+@both_carriers
 async def test_misuse_is_reported_as_such(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await stream.send_message(await stream.recv_message())

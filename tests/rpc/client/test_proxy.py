@@ -14,10 +14,20 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ConfigurationError, ConnectError, OrbitClient, OrbitNode, actor
-from orbit_lite.rpc import BalancedChannel, BlockingChannel, Channel, ConnectionPool, Endpoint, Server, TransportConfig
+from orbit_lite.rpc import (
+    AsgiServer,
+    BalancedChannel,
+    BlockingChannel,
+    Channel,
+    ConnectionPool,
+    Endpoint,
+    Server,
+    TransportConfig,
+)
 from orbit_lite.rpc.client._proxy import proxy_of
 from orbit_lite.rpc.tls import client_context
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
+from tests.rpc.web.hosting import hosted
 
 PEM = str(Path(__file__).parents[1] / "localhost.pem")
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
@@ -98,6 +108,19 @@ async def test_a_call_goes_through_a_real_proxy_with_a_password(tinyproxy, has_t
         async with Channel("localhost", server.port, ssl=has_tls and client_context(PEM), proxy=proxy) as channel:
             await check(channel)
             assert channel.peer.port == tinyproxy
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_calls_by_grpc_web_go_through_the_proxy_too(tinyproxy, has_tls):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(PEM)
+    proxy = f"http://ann:sesame@127.0.0.1:{tinyproxy}"
+    async with (
+        hosted(AsgiServer([Health()]), ssl=context if has_tls else None) as host,
+        Channel.from_url(host.url, ssl=client_context(PEM), proxy=proxy) as channel,
+    ):
+        await asyncio.gather(check(channel), check(channel))
+        assert channel.peer.port == tinyproxy
 
 
 @pytest.mark.parametrize("login", ["", "ann:wrong@"])

@@ -29,6 +29,7 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.rpc.link.stream import BURST
 from orbit_lite.telemetry.metrics import BATCH
+from tests.rpc.web.hosting import both_carriers
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import Served
@@ -39,6 +40,7 @@ Serve = Callable[..., Awaitable["Served"]]
 PATH = "/test.Echo/Call"
 
 
+@both_carriers
 async def test_metadata_is_sent_before_and_after_the_replies(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await stream.send_initial_metadata(metadata={"before": "1", "before-bin": b"\0"})
@@ -57,6 +59,7 @@ async def test_metadata_is_sent_before_and_after_the_replies(serve: Serve) -> No
 
 @pytest.mark.parametrize("cardinality", [Cardinality.UNARY_UNARY, Cardinality.UNARY_STREAM])
 @pytest.mark.parametrize("outcome", [Status.OK, Status.NOT_FOUND])
+@both_carriers
 async def test_a_handler_that_has_only_its_request_adds_metadata_by_the_current_call(
     serve: Serve, cardinality: Cardinality, outcome: Status
 ) -> None:
@@ -89,6 +92,7 @@ async def test_a_handler_that_has_only_its_request_adds_metadata_by_the_current_
         assert call.trailing_metadata.items() == (*own, ("after", "1"), ("after", "2"))
 
 
+@both_carriers
 async def test_metadata_of_one_call_does_not_reach_the_next(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         request = await stream.recv_message()
@@ -105,6 +109,7 @@ async def test_metadata_of_one_call_does_not_reach_the_next(serve: Serve) -> Non
         assert call.initial_metadata.get("before", "") == call.trailing_metadata.get("after", "") == text
 
 
+@both_carriers
 async def test_metadata_that_comes_too_late_or_cannot_be_sent_is_refused(serve: Serve) -> None:
     errors: list[str] = []
 
@@ -130,6 +135,7 @@ async def test_metadata_that_comes_too_late_or_cannot_be_sent_is_refused(serve: 
     assert errors == ["metadata name 'grpc-status' is reserved", "initial metadata was sent already"]
 
 
+@both_carriers
 async def test_initial_metadata_arrives_before_the_first_message(serve: Serve) -> None:
     go = asyncio.Event()
 
@@ -147,6 +153,7 @@ async def test_initial_metadata_arrives_before_the_first_message(serve: Serve) -
 
 
 @pytest.mark.parametrize("status", [Status.OUT_OF_RANGE, GrpclibStatus.OUT_OF_RANGE])
+@both_carriers
 async def test_a_handler_may_end_the_call_itself(serve: Serve, status: Any) -> None:
     ended = asyncio.Event()
     detail = StatusDetail("type.googleapis.com/test.Detail", b"\1")
@@ -178,6 +185,7 @@ async def collect(stream: Any, *steps: Callable[[], Awaitable[object]]) -> list[
     return found
 
 
+@both_carriers
 async def test_misuse_is_refused_and_leaves_the_call_whole(serve: Serve) -> None:
     errors: list[str] = []
 
@@ -204,6 +212,7 @@ async def test_misuse_is_refused_and_leaves_the_call_whole(serve: Serve) -> None
     assert "second reply" in errors[-1]
 
 
+@both_carriers
 async def test_after_its_end_a_call_takes_nothing_more(serve: Serve) -> None:
     outcome: asyncio.Future[list[str]] = asyncio.get_running_loop().create_future()
 
@@ -234,6 +243,7 @@ async def test_a_handler_may_reset_its_call(serve: Serve) -> None:
         await served.unary()
 
 
+@both_carriers
 async def test_a_unary_request_is_given_out_once_and_then_the_stream_is_at_its_end(serve: Serve) -> None:
     received: list[Any] = []
 
@@ -270,6 +280,7 @@ async def test_a_request_stream_that_breaks_off_raises_in_the_handler(serve: Ser
     assert "the caller is gone" in str(error)
 
 
+@both_carriers
 async def test_two_tasks_of_a_handler_may_send_at_once(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await asyncio.gather(*(stream.send_message(StringValue(letter * 100_000)) for letter in "abc"))
@@ -281,6 +292,7 @@ async def test_two_tasks_of_a_handler_may_send_at_once(serve: Serve) -> None:
     assert sorted(replies) == [letter * 100_000 for letter in "abc"]
 
 
+@both_carriers
 async def test_an_error_after_replies_comes_after_them(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         for number in range(3):
@@ -295,6 +307,7 @@ async def test_an_error_after_replies_comes_after_them(serve: Serve) -> None:
             await call.recv_message()
 
 
+@both_carriers
 async def test_metadata_after_the_reply_is_too_late(serve: Serve) -> None:
     """Also while the reply waits to leave with its status."""
     told: list[str] = []
@@ -334,6 +347,7 @@ async def test_a_call_is_forgotten_though_what_it_called_has_left_timers_and_a_c
     assert [call() for call in seen] == [None]
 
 
+@both_carriers
 async def test_small_replies_of_one_task_stay_out_of_another_tasks_large_ones(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         async def send_large() -> None:

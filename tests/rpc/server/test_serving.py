@@ -44,6 +44,7 @@ from orbit_lite.rpc import (
     deadline_scope,
 )
 from tests import needs
+from tests.rpc.web.hosting import both_carriers
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
@@ -165,6 +166,7 @@ async def test_a_handler_knows_its_call(serve: Serve) -> None:
     assert current_call() is None
 
 
+@both_carriers
 async def test_a_large_message_passes_both_ways(serve: Serve) -> None:
     served = await serve(echo_one)
     text = "x" * (5 << 20)
@@ -396,6 +398,7 @@ async def test_an_error_raised_for_the_caller_travels_whole(serve: Serve) -> Non
     assert error.method == PATH
 
 
+@both_carriers
 async def test_an_error_of_the_domain_keeps_its_class_and_text(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         raise AddressableNotFound("BankAccount:a")
@@ -406,6 +409,7 @@ async def test_an_error_of_the_domain_keeps_its_class_and_text(serve: Serve) -> 
     assert isinstance(caught.value, NotFound)
 
 
+@both_carriers
 async def test_details_and_metadata_that_cannot_be_sent_do_not_keep_the_error_back(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         wrong: Any = [(b"x", "1"), ("y", 2), ("z", "3")]
@@ -433,6 +437,7 @@ class Unusual(BaseException):
         (asyncio.CancelledError("secret"), Cancelled),
     ],
 )
+@both_carriers
 async def test_any_other_error_tells_no_secrets_and_the_server_goes_on(
     serve: Serve, error: BaseException, kind: type[RpcError]
 ) -> None:
@@ -449,6 +454,7 @@ async def test_any_other_error_tells_no_secrets_and_the_server_goes_on(
     await alive(served)
 
 
+@both_carriers
 async def test_a_unary_handler_must_reply_and_only_once(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         message = await stream.recv_message()
@@ -463,6 +469,7 @@ async def test_a_unary_handler_must_reply_and_only_once(serve: Serve) -> None:
     assert await served.unary("1") == "1"
 
 
+@both_carriers
 async def test_a_reply_over_the_limit_is_not_sent(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await stream.send_message(StringValue("x" * 2000))
@@ -839,6 +846,7 @@ def test_a_method_is_served_by_one_handler() -> None:
 
 
 @pytest.mark.idle_time
+@both_carriers
 async def test_a_deadline_passes_on_to_the_calls_of_a_handler(serve: Serve) -> None:
     inner = await serve(hang)
 
@@ -857,6 +865,7 @@ async def test_a_deadline_passes_on_to_the_calls_of_a_handler(serve: Serve) -> N
     await until(lambda: inner.server.in_flight == outer.server.in_flight == 0)
 
 
+@both_carriers
 async def test_a_task_that_a_handler_leaves_behind_goes_on_without_its_deadline(serve: Serve) -> None:
     async def later() -> tuple[Deadline | None, Deadline | None]:
         before = current_deadline()
@@ -878,6 +887,7 @@ async def test_a_task_that_a_handler_leaves_behind_goes_on_without_its_deadline(
     assert after is None
 
 
+@both_carriers
 async def test_the_context_in_which_a_server_was_started_does_not_bind_its_handlers(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         await stream.recv_message()
