@@ -200,7 +200,7 @@ class MessageReader:
                 data = b"".join(pieces)
                 begin += self._at
             else:
-                ready.append(self._complete(memoryview(data)[: len(data) - beyond]))
+                ready.append(self._complete(data, len(data) - beyond))
                 begin += len(data) - beyond
             pieces.clear()
         unpack = PREFIX.unpack_from
@@ -245,14 +245,18 @@ class MessageReader:
             self._buffer.writelines([memoryview(pieces[0])[self._at :], *pieces[1:]])
             pieces[:] = [b""]
 
-    def _complete(self, last: memoryview) -> bytes:
-        """Join the buffered bytes of an uncompressed message with its `last` bytes, and return the message."""
+    def _complete(self, data: bytes, size: int) -> bytes:
+        """Join the buffered bytes of an uncompressed message with its last `size` bytes, which begin `data`."""
         buffer = self._buffer
-        if buffer is None:
-            return b"".join([memoryview(self._pieces[0])[self._at :], *self._pieces[1:], last])
-        self._buffer = None
-        buffer.write(last)
-        return buffer.getvalue()
+        if buffer is not None:
+            self._buffer = None
+            buffer.write(memoryview(data)[:size])
+            return buffer.getvalue()
+        first, *middle = self._pieces
+        if not middle:
+            return b"".join([memoryview(first)[self._at :], memoryview(data)[:size]])
+        # Copy the two ends: if any piece is a view, PyPy takes twice as long for all pieces.
+        return b"".join([first[self._at :], *middle, data[:size]])
 
     def next(self) -> bytes | None:
         """Return the next complete message, or None if it is incomplete.
