@@ -16,6 +16,8 @@ ends. A call gets a connection at once or waits in line. The rules:
 - After a failure, `redial` sets the time of the next dial. A failed dial fails the waiting calls, unless an open
   connection or another dial can still serve them.
 
+A call compares only numbers of calls. Ages, idle times and limits are checked in a *review*, when one may have changed.
+
 The methods of `Assignment` only record decisions. After each method, its caller must wake the waiters in `granted`,
 close the connections in `closing`, and dial as `dial_due` says.
 """
@@ -65,6 +67,8 @@ class Slot:
     errors: int = 0
     latency: float | None = None
     """Moving average in seconds; None before the first sample."""
+    limit: int = 0
+    """The most calls that the connection may have, as of the last review. 0 if it takes no new calls."""
 
 
 @dataclass(slots=True, eq=False)
@@ -111,6 +115,10 @@ class Assignment:
     """After `take` has returned a slot with fewer calls than this, the caller need not ask `dial_due`."""
     _review_at: float = field(init=False, default=-inf)
     """Before this time no connection gets too old or too idle, so `take` need not look for such connections."""
+    _fewest: int = field(init=False, default=0)
+    """No connection with room has fewer calls than this."""
+    _freed: Slot | None = field(init=False, default=None)
+    """The connection on which a call has just ended, if it now has room and the fewest calls."""
 
     def __post_init__(self) -> None:
         self.redial = Redial(Backoff(self.config.redial_initial, self.config.redial_max))
@@ -148,12 +156,26 @@ class Assignment:
         return waiter
 
     def take(self, now: float) -> Slot | None:
-        """Assign a call to the best open connection, or return None if the call would have to wait."""
+        """Assign a call to the best open connection, or return None if the call would have to wait.
+
+        This relies on the last review. Use `is_current` to find out whether the connection has changed since.
+        """
         if now >= self._review_at:
             self._review(now)
-        return None if self.waiting else self._assign(now, None)
+        if self.waiting:
+            return None
+        slot = self._freed
+        if slot is None:
+            return self._assign(now, None)
+        self._freed = None
+        slot.calls += 1
+        return slot
 
     take_only = take  # a released name
+
+    def is_current(self, slot: Slot, now: float) -> bool:
+        """Return whether a connection still takes as many calls as at the last review."""
+        return slot.limit == self._limit(slot, now)
 
     def leave(self, waiter: Waiter, now: float) -> None:
         """Remove a waiter from the line. If it has got a connection meanwhile, the next waiter gets that connection."""
@@ -172,6 +194,9 @@ class Assignment:
         slot.calls -= 1
         slot.last_used = now
         if not (self.waiting or slot.is_retiring or now >= slot.retires) and not slot.connection.has_left:
+            if slot.calls <= self._fewest and slot.calls < slot.limit:
+                self._fewest = slot.calls
+                self._freed = slot
             return False
         self._sweep(now)
         self._grant(now)
@@ -200,6 +225,7 @@ class Assignment:
     def dialling(self) -> None:
         """Add one to the number of pending dials. Call this when you start or schedule a dial."""
         self.dials += 1
+        self.changed()
 
     def opened(self, connection: Connection, now: float, draw: float) -> Slot:
         """Add the new connection of a successful dial, and return its slot.
@@ -231,6 +257,7 @@ class Assignment:
     def dial_cancelled(self) -> None:
         """Record that a dial was cancelled. This does not count as a failure to reach the peer."""
         self.dials -= 1
+        self.changed()
 
     def abandon(self) -> list[Waiter]:
         """Empty the queue of calls that wait for a connection, and return those calls."""
@@ -241,14 +268,17 @@ class Assignment:
     # ------------------------------------------------------------ cleaning up
 
     def changed(self) -> None:
-        """Record that a connection has begun or stopped to accept calls."""
+        """Record that a connection or a dial has begun or ended, so that the next call reviews all connections."""
         self._review_at = -inf
+        self._fewest = 0
+        self._freed = None
 
     def _review(self, now: float) -> None:
-        """Retire the connections that are due, and compute `grows_at` and the time of the next review."""
+        """Retire the connections that are due, and compute the limits, `grows_at` and the time of the next review."""
         max_idle = self.config.max_idle
         self.retire(now, max_idle)
-        usable = list(self._usable(now))
+        self._set_limits(now)
+        usable = [slot for slot in self.slots if slot.limit]
         is_complete = len(usable) >= self.max_connections
         self.grows_at = inf if is_complete else min(map(self._soft_limit, usable), default=0)
         self._review_at = inf
@@ -276,42 +306,38 @@ class Assignment:
     # ------------------------------------------------------------ decisions
 
     def _grant(self, now: float) -> None:
+        self._set_limits(now)
         while self.waiting and (slot := self._assign(now, self.waiting[0].avoid)) is not None:
             waiter = self.waiting.popleft()
             waiter.slot = slot
             self.granted.append(waiter)
 
     def _assign(self, now: float, avoid: Slot | None) -> Slot | None:
-        """Add a call to the connection with the fewest calls that has room, and return its slot, or else None.
+        """Add a call to the connection with the fewest calls that has room, and return its slot, or else None."""
+        best = None
+        fewest = _MANY
+        for slot in self.slots:
+            if slot.calls < fewest and slot.calls < slot.limit and slot is not avoid:
+                best = slot
+                fewest = slot.calls
+        if best is None:
+            return None if avoid is None else self._assign(now, None)
+        if avoid is None:
+            self._fewest = fewest
+        best.calls += 1
+        best.last_used = now
+        return best
 
-        The connection with the fewest calls nearly always has room. The others are examined only if it has none.
-        """
-        candidates = self.slots
-        while candidates:
-            best = candidates[0]
-            fewest = _MANY
-            for slot in candidates:
-                if slot.calls < fewest and not slot.is_retiring:
-                    best = slot
-                    fewest = slot.calls
-            if self._has_room(best, now) and (best is not avoid or len(candidates) == 1):
-                best.calls += 1
-                best.last_used = now
-                return best
-            candidates = self._with_room(now, avoid)
-        return None
+    def _set_limits(self, now: float) -> None:
+        for slot in self.slots:
+            slot.limit = self._limit(slot, now)
 
-    def _with_room(self, now: float, avoid: Slot | None) -> list[Slot]:
-        """Return the slots that can take another call. `avoid` is among them only if there is no other."""
-        slots = [slot for slot in self.slots if self._has_room(slot, now)]
-        return [slot for slot in slots if slot is not avoid] or slots
-
-    def _has_room(self, slot: Slot, now: float) -> bool:
+    def _limit(self, slot: Slot, now: float) -> int:
         if slot.is_retiring or now >= slot.retires or slot.connection.has_left:
-            return False
+            return 0
         if self.dials and not self.redial.failures:  # calls above the soft limit wait for the new connections
-            return slot.calls < self._soft_limit(slot)
-        return slot.calls < self._hard_limit(slot)
+            return self._soft_limit(slot)
+        return self._hard_limit(slot)
 
     def _usable(self, now: float) -> Iterator[Slot]:
         for slot in self.slots:

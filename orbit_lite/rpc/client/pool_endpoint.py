@@ -207,7 +207,9 @@ class PoolEndpoint:
         self.on_wanted(self)
         now = self.last_used = monotonic()
         if avoid is None and (slot := self.acquire_at_once(now)) is not None:
-            return slot
+            if self.assignment.is_current(slot, now):
+                return slot
+            self.release(slot)  # the peer has changed its limit, or the process has forked
         patience = self.config.connect_timeout
         if deadline is not None:
             patience = min(patience, deadline.remaining(now))

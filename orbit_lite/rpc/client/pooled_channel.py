@@ -115,25 +115,38 @@ class PooledChannel(CallMethods):
         sender: Sender = self
         if self._endpoint.admission.is_active:  # admission needs state for each call
             sender = self.caller(None, method, now := time.monotonic(), now + timeout)
-        ask = self._ask_with_retries if self._retry else reply_of
         if (tracing := self.target.tracing) is not None and tracing.wants():
+            ask = self._ask_with_retries if self._retry else reply_of
             return tracing.call(ask, sender, method, request, timeout, metadata)
-        return ask(sender, method, request, timeout, metadata)
+        if not self._retry:
+            return reply_of(sender, method, request, timeout, metadata)
+        if self._endpoint.config.attempt_timeout is None:  # the same as below, without the cost of a coroutine
+            return reply_of(sender, method, request, timeout, metadata, self._retry_after)
+        return self._ask_with_retries(sender, method, request, timeout, metadata)
 
     async def _ask_with_retries(
         self, sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata
     ) -> Any:
-        """Make a unary call and return its reply. Retry it if it certainly did not run, or is idempotent."""
-        at = time.monotonic() + timeout
-        attempts = None  # for speed, they are made only when they have something to decide
-        if self._endpoint.config.attempt_timeout is not None:
-            attempts = self._attempts_of(unary.method, call_deadline(None, Deadline(at)))
-            timeout = attempts.timeout or timeout
-        try:
-            return await reply_of(sender, unary, request, timeout, metadata)
-        except OrbitError as error:
-            attempts = attempts or self._attempts_of(unary.method, call_deadline(None, Deadline(at)))
-            return await attempts.run(partial(attempts.ask, unary, request, metadata), after=error)
+        """Make a unary call with retries, whose first attempt may have a timeout of its own."""
+        if self._endpoint.config.attempt_timeout is None:
+            return await reply_of(sender, unary, request, timeout, metadata, self._retry_after)
+        attempts = self._attempts_of(unary.method, call_deadline(timeout, None))
+        retry = partial(self._retry_after, attempts=attempts)
+        return await reply_of(sender, unary, request, attempts.timeout or timeout, metadata, retry)
+
+    def _retry_after(
+        self,
+        error: OrbitError,
+        unary: UnaryMethod[Any],
+        request: object,
+        at: float,
+        metadata: Metadata,
+        *,
+        attempts: PoolAttempts | None = None,
+    ) -> Coroutine[Any, Any, Any]:
+        """Retry a unary call if it certainly did not run, or is idempotent. Otherwise raise its error."""
+        attempts = attempts or self._attempts_of(unary.method, Deadline(at))
+        return attempts.run(partial(attempts.ask, unary, request, metadata), after=error)
 
     # ---------------------------------------------------------------- for `reply_of`
 

@@ -6,6 +6,7 @@ other cases a ClientCall takes over, so that the rules of a call are written onl
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import Any, Protocol
 
@@ -60,11 +61,20 @@ class Sender(Protocol):
         """
 
 
-async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata) -> Any:
+async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
+    sender: Sender,
+    unary: UnaryMethod[Any],
+    request: object,
+    timeout: float,
+    metadata: Metadata,
+    retry: Callable[[OrbitError, UnaryMethod[Any], object, float, Metadata], Awaitable[Any]] | None = None,
+) -> Any:
     """Make a unary call and return its reply. Raises the same errors as a ClientCall.
 
     Args:
         timeout: in seconds. The current deadline applies as well.
+        retry: continues the call if it fails. It gets the error, the method, the request, the deadline and the
+            metadata. This is cheaper than a second coroutine around each call.
     """
     target, now = sender.target, monotonic()
     at, left = now + timeout, timeout
@@ -78,35 +88,40 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
             exchange = sender.open_at_once(target.request_headers(unary.path, left, metadata), framed, now, at)
         except OrbitError:
             pass  # the ClientCall raises it again, with the details of the call
-    if exchange is None:
-        call: ClientCall[Any, Any] = (target.make_call or ClientCall)(
-            sender.caller(None, unary, now, now + timeout), unary.method, metadata, Deadline(at)
-        )
-        async with call:
-            await call.send_message(request, end=True)
-            return await call.recv_message()
     try:
-        await exchange
-    except BaseException:  # the task was cancelled
-        stream = exchange.stream()
-        sender.caller(exchange, unary, now, now + timeout).call_ended(None, stream)
-        stream.reset(ErrorCode.CANCEL)
-        stream.release()
-        del exchange  # it refers to the task, whose error will refer to this frame
-        raise
-    data = exchange.collect() if exchange.reply is None else exchange.reply
-    if data is None:
-        call = ClientCall(sender.caller(exchange, unary, now, now + timeout), unary.method, metadata, Deadline(at))
-        call.take_over(exchange.stream(), framed)
-        del framed, exchange  # the call holds the request, and drops it when an answer arrives
-        async with call:
-            return await call.recv_message()
-    try:
-        reply = unary.decode(data)
+        if exchange is None:
+            call: ClientCall[Any, Any] = (target.make_call or ClientCall)(
+                sender.caller(None, unary, now, now + timeout), unary.method, metadata, Deadline(at)
+            )
+            async with call:
+                await call.send_message(request, end=True)
+                return await call.recv_message()
+        try:
+            await exchange
+        except BaseException:  # the task was cancelled
+            stream = exchange.stream()
+            sender.caller(exchange, unary, now, now + timeout).call_ended(None, stream)
+            stream.reset(ErrorCode.CANCEL)
+            stream.release()
+            del exchange  # it refers to the task, whose error will refer to this frame
+            raise
+        data = exchange.collect() if exchange.reply is None else exchange.reply
+        if data is None:
+            call = ClientCall(sender.caller(exchange, unary, now, now + timeout), unary.method, metadata, Deadline(at))
+            call.take_over(exchange.stream(), framed)
+            del framed, exchange  # the call holds the request, and drops it when an answer arrives
+            async with call:
+                return await call.recv_message()
+        try:
+            reply = unary.decode(data)
+        except OrbitError as error:
+            sender.answered(exchange, Status.INTERNAL, unary, now)
+            del framed, exchange, data  # otherwise the error's traceback would keep their messages alive
+            forget_frames(error)
+            raise undecodable(error).at(peer=target.url, method=unary.path) from error
     except OrbitError as error:
-        sender.answered(exchange, Status.INTERNAL, unary, now)
-        del framed, exchange, data  # otherwise the error's traceback would keep their messages alive
-        forget_frames(error)
-        raise undecodable(error).at(peer=target.url, method=unary.path) from error
+        if retry is None:
+            raise
+        return await retry(error, unary, request, at, metadata)
     sender.answered(exchange, OK, unary, now)
     return reply

@@ -379,7 +379,7 @@ class AnyOrder(RuleBasedStateMachine):
             return
         twin = deepcopy(self.pool)
         twin.retire(self.now, twin.config.max_idle)
-        loads = [slot.calls for slot in twin.slots if twin._has_room(slot, self.now)]
+        loads = [slot.calls for slot in twin.slots if slot.calls < twin._limit(slot, self.now)]
         slot = self.pool.take(self.now)
         assert len(self.pool.closing) == len(twin.closing)
         if slot is None:
