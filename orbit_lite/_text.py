@@ -67,6 +67,11 @@ def decode(data: bytes, errors: str = "strict") -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"is not {wide or 'UTF-8'} in line {line}: save it as UTF-8") from None
+    return clean_lines(text)
+
+
+def clean_lines(text: str) -> str:
+    """Return a text with LF at the end of its lines and without byte order marks."""
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # `cat` leaves the BOMs of further files
 

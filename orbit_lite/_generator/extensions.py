@@ -9,17 +9,14 @@ import betterproto.lib.google.protobuf as pb
 from orbit_lite._generator.messages import field_source
 from orbit_lite._generator.schema import is_in_betterproto
 from orbit_lite._generator.scope import Scope, listed
-from orbit_lite.codec.declarations import is_repeated
-from orbit_lite.codec.descriptors import described_in
+from orbit_lite.codec.descriptors import described
 
 
 def extension_object(scope: Scope, full_name: str, field: pb.FieldDescriptorProto) -> str:
     """Return the Python source that assigns an `Extension` object to the extension's name in the module."""
     pool = scope.schema.pool
     outer = full_name.rpartition(".")[0]
-    meta, type_name = described_in(pool, outer, pool.symbol(full_name).rules, field)
-    if not is_repeated(field) and meta.proto_type != "message":  # an extension has presence in every syntax
-        meta = dataclasses.replace(meta, optional=True)
+    meta, type_name = described(pool, full_name, field)
     meta = dataclasses.replace(meta, proto_name=None, json_name=None)
     hint, arguments = field_source(scope, outer, field, (meta, type_name), attributes=())
     extended = pool.resolve(outer, field.extendee)

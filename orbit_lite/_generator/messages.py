@@ -54,6 +54,8 @@ def message_class(scope: Scope, full_name: str, message: pb.DescriptorProto) -> 
     body = scope.docstring(full_name)
     if numbers := scope.schema.pool._utf8_extensions.get(full_name):
         body += [f"_utf8_extensions = {tuple(sorted(numbers))}", ""]
+    if reserved := get(message, "reserved_name", ()):  # the text format skips these fields
+        body += [listed("_reserved_names = {", list(map(ascii, reserved)), "}"), ""]
     warnings = [f"{runtime}.deprecated({cls!r})"] if option(message, "deprecated", False) else []
     for field in message.field:
         name = attributes[field.name]

@@ -6,9 +6,9 @@ class once (plan.py) and compiles two straight-line functions for it (encoder.py
     data = encode(message)
     message = decode(NodeInfoProto, data)
 
-`orbit_lite.codec.json` converts the same messages to canonical JSON and back. `orbit_lite.codec.descriptors` builds
-message classes from descriptors. This package knows no particular message. It does no input or output, except that
-`orbit_lite.codec.extensions.options_of` reads the descriptors of a generated package.
+`orbit_lite.codec.json` and `orbit_lite.codec.text` convert the same messages to JSON and to the text format, and back.
+`orbit_lite.codec.descriptors` builds message classes from descriptors. This package knows no particular message. It
+does no input or output, except that `orbit_lite.codec.extensions.options_of` reads a generated package's descriptors.
 """
 
 from __future__ import annotations

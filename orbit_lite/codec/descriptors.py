@@ -9,7 +9,7 @@ The classes derive from betterproto.Message, and use the same codec as generated
 classes in three ways: well-known types stay messages, enum members keep their full names, and each scalar with presence
 is None while it is not set.
 
-A class is built on first request. Extensions stay unknown fields.
+A class is built on first request. Extensions stay unknown fields; JSON and the text format show those of the pool.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ import betterproto.lib.google.protobuf as pb
 from betterproto.casing import snake_case
 from betterproto.enum import EnumType
 
+from orbit_lite.codec._known_extensions import KnownExtension
 from orbit_lite.codec.binary import decode
 from orbit_lite.codec.declarations import (
     DescriptorError,
@@ -46,8 +47,8 @@ from orbit_lite.codec.declarations import (
     option,
     rules_of,
 )
-from orbit_lite.codec.describe import describe
 from orbit_lite.codec.plan import PACKABLE, UNSET, DescribedField, json_name
+from orbit_lite.codec.wire import MAX_FIELD_NUMBER
 from orbit_lite.errors import quote
 
 __all__ = [
@@ -173,6 +174,7 @@ class DescriptorPool:
         self._symbols: dict[str, Symbol] = {}
         self._extensions: dict[str, Symbol] = {}
         self._extended: dict[str, dict[str, Symbol]] = {}  # the same extensions, by the message that they extend
+        self._known_extensions: dict[str, dict[str, KnownExtension]] = {}  # by that message, and then by key
         self._classes: dict[str, type[Any]] = {}
         self._utf8_extensions: dict[str, list[int]] = {}  # by message: the extensions that must be valid UTF-8
 
@@ -208,6 +210,9 @@ class DescriptorPool:
             extended = self.resolve(full_name, field.extendee)
             self._extensions[full_name] = Symbol(field, file, rules)
             self._extended.setdefault(extended, {})[full_name] = self._extensions[full_name]
+            if 1 <= field.number <= MAX_FIELD_NUMBER:  # a MessageSet allows larger numbers
+                extension = KnownExtension(full_name, field.number, partial(self._build_holder, full_name))
+                self._known_extensions.setdefault(extended, {})[extension.key] = extension
             if field.type == pb.FieldDescriptorProtoType.TYPE_STRING and rules.of(features_of(field)).utf8:
                 self._utf8_extensions.setdefault(extended, []).append(field.number)
         return file
@@ -288,6 +293,8 @@ class DescriptorPool:
 
     def describe(self, name: str) -> str:
         """Return the declaration of a symbol in the .proto language. Raises SymbolNotFound."""
+        from orbit_lite.codec.describe import describe  # noqa: PLC0415  # only tools need it
+
         symbol = self.symbol(name)
         return describe(_plain(name), symbol.descriptor, symbol.rules)
 
@@ -316,17 +323,31 @@ class DescriptorPool:
 
     def _build_message(self, full_name: str, symbol: Symbol) -> type[betterproto.Message]:
         fields = get(symbol.descriptor, "field", ())
+        names = _python_names(get(field, "name", "") for field in fields)
+        is_message_set = option(symbol.descriptor, "message_set_wire_format", False)  # its extensions are no fields
+        namespace = {
+            "_utf8_extensions": self._utf8_extensions.get(full_name, ()),
+            "_reserved_names": tuple(get(symbol.descriptor, "reserved_name", ())),
+            "_pool_extensions": {} if is_message_set else self._known_extensions.setdefault(full_name, {}),
+        }
+        return self._build_class(full_name, dict(zip(names, fields, strict=True)), namespace)
+
+    def _build_holder(self, extension: str) -> type[betterproto.Message]:
+        return self._build_class(extension, {"value": self._extensions[extension].descriptor}, {})
+
+    def _build_class(
+        self, full_name: str, fields: dict[str, pb.FieldDescriptorProto], namespace: dict[str, Any]
+    ) -> type[betterproto.Message]:
         hints: dict[str, Callable[[], object]] = {}
         members: list[tuple[str, object, Any]] = []
-        for name, field in zip(_python_names(get(field, "name", "") for field in fields), fields, strict=True):
+        for name, field in fields.items():
             metadata, _ = described(self, full_name, field)
             hints[name] = partial(self._hint, full_name, field)
             default = None if metadata.optional else UNSET
             members.append((name, Any, dataclasses.field(default=default, metadata={"betterproto": metadata})))
-        namespace = {
+        namespace |= {
             "__module__": __name__,
             "_full_name": full_name,
-            "_utf8_extensions": self._utf8_extensions.get(full_name, ()),
             "_hints": staticmethod(cache(lambda: {name: hint() for name, hint in hints.items()})),
         }
         simple_name = full_name.rpartition(".")[2]
@@ -354,35 +375,26 @@ class DescriptorPool:
 
 
 def described(pool: DescriptorPool, message: str, field: pb.FieldDescriptorProto) -> tuple[DescribedField, str]:
-    """Return the metadata of a message's field, and the full name of its message or enum type ("" for a scalar).
+    """Return the metadata of a field or an extension, and the full name of its message or enum type ("" for a scalar).
 
     For a map, that is the type of the values.
-    """
-    owner, group = pool.symbol(message), None
-    if "oneof_index" in given(field) and not get(field, "proto3_optional", False):
-        group = owner.descriptor.oneof_decl[field.oneof_index].name
-    return described_in(pool, message, owner.rules, field, group)
-
-
-def described_in(
-    pool: DescriptorPool, scope: str, file_rules: Rules, field: pb.FieldDescriptorProto, group: str | None = None
-) -> tuple[DescribedField, str]:
-    """Return the metadata of a field or an extension, and the full name of its message or enum type.
 
     Args:
-        scope: the full name of the message or package that declares it.
-        file_rules: the defaults of the declaring file's syntax or edition.
-        group: the name of the field's oneof, if it has one.
+        message: the full name of the field's message, or of the extension itself.
     """
-    name, rules = get(field, "name", ""), file_rules.of(features_of(field))
+    owner, group = pool.symbol(message), None
+    is_extension = isinstance(owner.descriptor, pb.FieldDescriptorProto)  # it has presence in every syntax
+    if "oneof_index" in given(field) and not get(field, "proto3_optional", False) and not is_extension:
+        group = owner.descriptor.oneof_decl[field.oneof_index].name
+    name, rules = get(field, "name", ""), owner.rules.of(features_of(field))
     kind, map_types = kind_of(field).replace("group", "message"), None
     proto3_optional = get(field, "proto3_optional", False)
-    type_name = pool.resolve(scope, get(field, "type_name", ""))
+    type_name = pool.resolve(message, get(field, "type_name", ""))
     entry = getattr(pool.find(type_name), "descriptor", None)
     if kind == "message" and is_repeated(field) and isinstance(entry, pb.DescriptorProto) and is_map_entry(entry):
         key, value = get(entry, "field", ())
         kind, map_types = "map", (kind_of(key), kind_of(value))
-        type_name = pool.resolve(scope, get(value, "type_name", ""))
+        type_name = pool.resolve(message, get(value, "type_name", ""))
     kinds = map_types or (kind,)
     enum = pool.find(type_name) if "enum" in kinds else None
     single = group is None and not is_repeated(field)
@@ -391,12 +403,12 @@ def described_in(
         proto_type=kind,
         map_types=map_types,
         group=group,
-        optional=single and (proto3_optional or (rules.explicit and kind != "message")),
+        optional=single and (proto3_optional or ((rules.explicit or is_extension) and kind != "message")),
         packed=option(field, "packed", rules.packed) if is_repeated(field) and kind in PACKABLE else True,
         proto_name=name,
         json_name=get(field, "json_name", "") or json_name(name),
         required=is_required(field),
-        delimited=kind == "message" and is_group(file_rules, field),
+        delimited=kind == "message" and is_group(owner.rules, field),
         closed=enum is not None and enum.rules.of(features_of(enum.descriptor)).closed,
         utf8=rules.utf8 or "string" not in kinds,
     )

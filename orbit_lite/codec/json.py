@@ -14,8 +14,7 @@ from typing import TypeVar
 
 import betterproto
 
-from orbit_lite.codec import encode
-from orbit_lite.codec._json.messages import MAX_DEPTH, Json, JsonError, Reader, Types, Writer, known_class
+from orbit_lite.codec._json.messages import Json, JsonError, Reader, Types, Writer, known_class
 
 __all__ = ["Json", "JsonError", "Types", "from_json", "to_json"]
 
@@ -23,7 +22,9 @@ M = TypeVar("M", bound=betterproto.Message)
 
 
 def to_json(message: betterproto.Message, *, defaults: bool = False, types: Types = known_class) -> Json:
-    """Return the message as JSON: usually a dict, for some well-known types another value. Unknown fields are omitted.
+    """Return the message as JSON: usually a dict, for some well-known types another value.
+
+    An extension has the key `[full.name]` if its module is imported. Other unknown fields are omitted.
 
     Args:
         defaults: whether to include scalars, lists and maps that are not set.
@@ -33,14 +34,7 @@ def to_json(message: betterproto.Message, *, defaults: bool = False, types: Type
         EncodeError: the message cannot be encoded.
         JsonError: the message can be encoded, but JSON cannot represent it.
     """
-    # Encode and decode first: this drops empty values that reads have stored, and gives all values the right types.
-    writer = Writer(defaults, types)
-    cls = message.__class__  # the detail of an error only stands in for a message of this class
-    try:
-        data = encode(message) if type(message) is cls else bytes(message)
-        return writer.message(writer.read(cls, data, "$"), "$", MAX_DEPTH)
-    except RecursionError as error:
-        raise JsonError("$", "nested too deeply for what is left of the stack") from error
+    return Writer(defaults, types, extensions=True).write(message)
 
 
 def from_json(cls: type[M], value: Json, *, types: Types = known_class, ignore_unknown: bool = False) -> M:

@@ -18,7 +18,6 @@ is assigned or changed. Only then is its `_serialized_on_wire` True, which bette
 
 from __future__ import annotations
 
-import copy
 import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -38,9 +37,13 @@ from orbit_lite.codec.plan import (
     FieldPlan,
     Label,
     MessagePlan,
+    changed,
+    copy_of,
+    deep_copy_of,
     is_sent,
     plan_of,
     raw_state,
+    with_state,
 )
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import NanoDatetime, NanoTimedelta, extra_nanoseconds
@@ -264,22 +267,12 @@ class Message(betterproto.Message):
         )
         return f"{type(self).__name__}({', '.join(shown)})"
 
-    def __copy__(self: M, _: object = None) -> M:
-        return _with_state(self, raw_state(self))
-
-    def __deepcopy__(self: M, memo: dict[int, Any] | None = None) -> M:
-        memo = {} if memo is None else memo
-        if id(UNSET) not in memo:  # these mean "not set" by their identity
-            memo |= {id(marker): marker for marker in (UNSET, READ_TIMESTAMP, READ_DURATION)}
-        return _with_state(self, copy.deepcopy(raw_state(self), memo))
+    __copy__ = copy_of
+    __deepcopy__ = deep_copy_of
 
     def __replace__(self, /, **changes: Any) -> Self:
         """Return a copy with these fields changed, for `copy.replace`. Other fields stay set or unset as they were."""
-        made = copy.copy(self)
-        for name, value in changes.items():
-            if name not in self._orbit_fields:
-                raise TypeError(f"{type(self).__name__} has no field {name!r}")
-            setattr(made, name, value)
+        made = changed(self, **changes)
         made._orbit_store()
         made._orbit_own_post_init()
         return made
@@ -357,14 +350,6 @@ def _to_dict(message: Message, casing: Any, *, defaults: bool, python: bool) -> 
         raise explain(message, error) from error
 
 
-def _with_state(message: M, state: Mapping[str, Any]) -> M:
-    made: M = object.__new__(type(message))
-    raw_state(made).update(state)
-    if "_unknown_fields" in state:  # the decoder extends a bytearray in place
-        raw_state(made)["_unknown_fields"] = bytes(state["_unknown_fields"])
-    return made
-
-
 def plain_times(value: T) -> T:
     """Return a copy of a value in which each time is exactly a `datetime` or a `timedelta`, without nanoseconds.
 
@@ -375,7 +360,7 @@ def plain_times(value: T) -> T:
     if isinstance(value, NanoDatetime | NanoTimedelta):
         plain = value._plain()
     elif isinstance(value, betterproto.Message):
-        plain = _with_state(plain, plain_times(raw_state(value)))
+        plain = with_state(plain, plain_times(raw_state(value)))
     elif isinstance(value, dict):
         plain = {key: plain_times(item) for key, item in value.items()}
     elif isinstance(value, list):

@@ -9,13 +9,14 @@ betterproto's metadata has no place for some options of a .proto file (`[packed 
 
 from __future__ import annotations
 
+import copy
 import enum
 import struct
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, TypeVar
 
 import betterproto
 
@@ -35,6 +36,8 @@ __all__ = [
     "plan_of",
     "raw_state",
 ]
+
+M = TypeVar("M", bound=betterproto.Message)
 
 #: The placeholder for an unset field in an instance's `__dict__`.
 UNSET = betterproto.PLACEHOLDER
@@ -189,6 +192,10 @@ def plan_of(cls: type[betterproto.Message]) -> MessagePlan:
         plan = _plan(cls)
         if plan.lean:
             cls._orbit_prepare(plan)  # type: ignore[attr-defined]
+        elif cls.__module__.startswith(("betterproto.lib.", "orbit_lite.")):
+            # Options and the classes of a DescriptorPool: betterproto's own copies would drop their extensions.
+            for name, method in {"__copy__": copy_of, "__deepcopy__": deep_copy_of, "__replace__": changed}.items():
+                setattr(cls, name, method)
         cls._orbit_plan = plan  # type: ignore[attr-defined]
     return plan
 
@@ -273,6 +280,40 @@ def converted(value: Any, cls: type[betterproto.Message]) -> Any:
     else:
         state["_serialized_on_wire"] = given["_serialized_on_wire"]
     return message
+
+
+def with_state(message: M, state: Mapping[str, Any]) -> M:
+    """Return a new message of the same class, whose `__dict__` has these entries."""
+    made: M = object.__new__(type(message))
+    raw_state(made).update(state)
+    if "_unknown_fields" in state:  # the decoder extends a bytearray in place
+        raw_state(made)["_unknown_fields"] = bytes(state["_unknown_fields"])
+    if "_group_current" in state:  # betterproto changes it in place
+        raw_state(made)["_group_current"] = dict(state["_group_current"])
+    return made
+
+
+def copy_of(message: M, _: object = None) -> M:
+    """Return a shallow copy that keeps the unknown fields, and which fields are set."""
+    return with_state(message, raw_state(message))
+
+
+def deep_copy_of(message: M, memo: dict[int, Any] | None = None) -> M:
+    """Return a deep copy that keeps the unknown fields, and which fields are set."""
+    memo = {} if memo is None else memo
+    if id(UNSET) not in memo:  # these mean "not set" by their identity
+        memo |= {id(marker): marker for marker in (UNSET, READ_TIMESTAMP, READ_DURATION)}
+    return with_state(message, copy.deepcopy(raw_state(message), memo))
+
+
+def changed(message: M, /, **changes: Any) -> M:
+    """Return a shallow copy in which these fields are assigned. Raises TypeError for a name that is no field."""
+    made = copy.copy(message)
+    for name, value in changes.items():
+        if name not in message._betterproto.meta_by_field_name:
+            raise TypeError(f"{type(message).__name__} has no field {name!r}")
+        setattr(made, name, value)
+    return made
 
 
 def names_apart(first: type, second: type) -> tuple[str, str]:

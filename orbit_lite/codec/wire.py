@@ -241,6 +241,29 @@ def skip(buffer: bytes, pos: int, end: int, tag: int, depth: int) -> int:
     return pos
 
 
+def split_fields(buffer: bytes, depth: int, closing: int | None = None) -> list[tuple[int, bytes, bytes]]:
+    """Return (tag, head, body) for each field of a message. The head is the encoded tag and length, the body the rest.
+
+    Args:
+        depth: how many levels of nested groups are allowed.
+        closing: the tag at which to stop, if the buffer is the body of a group.
+    """
+    fields = []
+    start = 0
+    while start < len(buffer):
+        tag, pos = buffer[start], start + 1
+        if tag > 127:
+            tag, pos = read_tag(buffer, pos, tag)
+        if tag == closing:
+            break
+        end = skip(buffer, pos, len(buffer), tag, depth)
+        if tag & 7 == LEN:
+            pos = skip(buffer, pos, end, tag_of(1, VARINT), depth)  # the length
+        fields.append((tag, buffer[start:pos], buffer[pos:end]))
+        start = end
+    return fields
+
+
 def read_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> tuple[int, int]:
     """Find the end of a proto2 group. Return the positions before and after the tag that closes it.
 

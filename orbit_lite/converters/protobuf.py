@@ -7,8 +7,7 @@ from typing import Any
 import betterproto
 
 from orbit_lite import codec
-from orbit_lite.codec._json.messages import Reader
-from orbit_lite.codec.json import to_json
+from orbit_lite.codec._json.messages import Reader, Writer, known_class
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json
 
@@ -26,7 +25,8 @@ class ProtobufCodec:
         """Return the message as JSON. Raises SerializationError."""
         if not isinstance(message, betterproto.Message):
             raise SerializationError(f"{type(message).__name__} is not a protobuf message")
-        value: Json = to_json(message)
+        # No extensions: a node of an earlier release, or without their module, would refuse the call or stored value.
+        value: Json = Writer(False, known_class).write(message)
         return value
 
     def from_json(self, cls: Any, value: Json) -> Any:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 import betterproto
+import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec.descriptors import DescriptorPool
-from orbit_lite.errors import SerializationError, Status
+from orbit_lite.errors import OrbitError, SerializationError, Status
 from orbit_lite.rpc import Cardinality, NotFound, Unimplemented, rpc_error
 from orbit_proto.grpc.reflection import v1, v1alpha
 
@@ -20,7 +24,14 @@ MOST_FILES = 1000
 MOST_BYTES = 64 << 20
 
 _T = TypeVar("_T")
-_Ask = Callable[[str, str], Coroutine[Any, Any, Any]]
+_Ask = Callable[[str, Any], Coroutine[Any, Any, Any]]
+#: The kind of answer to each question that does not ask for a file.
+_ANSWERS = {
+    "list_services": "list_services_response",
+    "all_extension_numbers_of_type": "all_extension_numbers_response",
+}
+
+_log = logging.getLogger("orbit_lite.services")
 
 
 class ReflectionClient:
@@ -45,34 +56,25 @@ class ReflectionClient:
     async def pool_for(self, *symbols: str) -> DescriptorPool:
         """Return a pool with the files that declare the symbols, and all files that these import.
 
+        The pool also gets the files that extend its messages, except for custom options. If the server fails to send
+        these, a warning is logged.
+
         Args:
-            symbols: full names of services, methods (`package.Service/Method` too), messages or enums.
+            symbols: full names of services, methods (`package.Service/Method` too), messages, enums or extensions.
 
         Raises:
             NotFound: the server does not know a symbol.
             SerializationError: the descriptors are invalid, or too many.
         """
-
-        async def collect(ask: _Ask) -> DescriptorPool:
-            pool = DescriptorPool()
-            size = 0
-            for symbol in symbols:
-                name = symbol.removeprefix("/").replace("/", ".")
-                size += _add(pool, await ask("file_containing_symbol", name))
-            asked: set[str] = set()
-            while wanted := [name for name in pool.missing if name not in asked]:
-                for name in wanted:
-                    if len(pool.files) >= MOST_FILES or size > MOST_BYTES:
-                        raise SerializationError(f"too many files: {len(pool.files)}, {size} bytes")
-                    asked.add(name)
-                    try:
-                        size += _add(pool, await ask("file_by_filename", name))
-                    except NotFound:
-                        if not name.startswith("google/protobuf/"):  # the pool knows these without their files
-                            raise
-            return pool
-
-        return await self._talk(collect)
+        files = _Collector()
+        deadline = asyncio.get_running_loop().time() + self._timeout
+        await self._talk(partial(files.add_symbols, symbols))
+        if files.extendable():
+            try:  # on a stream of its own, which a server without support for extensions may end
+                await self._talk_once(files.add_extensions, deadline - asyncio.get_running_loop().time())
+            except OrbitError as error:
+                _log.warning("extensions may be missing, since reflection did not describe them: %s", error)
+        return files.pool
 
     async def _talk(self, conversation: Callable[[_Ask], Coroutine[Any, Any, _T]]) -> _T:
         """Open a reflection stream, run `conversation` on it, and return that function's result.
@@ -81,25 +83,86 @@ class ReflectionClient:
         conversation is repeated with v1alpha.
         """
         while True:
-            version, proto = self._versions[0]
-            path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
-            types = proto.ServerReflectionRequest, proto.ServerReflectionResponse
             try:
-                async with self._channel.request(
-                    path, Cardinality.STREAM_STREAM, *types, timeout=self._timeout
-                ) as call:
-                    answer = await conversation(partial(_ask, call, proto))
-                    await call.end()
-                    await call.recv_message()  # wait for the status, else the server counts a cancelled call
-                    return answer
+                return await self._talk_once(conversation, self._timeout)
             except Unimplemented:
                 if len(self._versions) == 1:
                     raise
                 self._versions = self._versions[1:]
 
+    async def _talk_once(self, conversation: Callable[[_Ask], Coroutine[Any, Any, _T]], timeout: float) -> _T:
+        version, proto = self._versions[0]
+        path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+        types = proto.ServerReflectionRequest, proto.ServerReflectionResponse
+        async with self._channel.request(path, Cardinality.STREAM_STREAM, *types, timeout=timeout) as call:
+            answer = await conversation(partial(_ask, call, proto))
+            await call.end()
+            await call.recv_message()  # wait for the status, else the server counts a cancelled call
+            return answer
 
-async def _ask(call: Any, proto: Any, question: str, value: str) -> Any:
+
+class _Collector:
+    """Fills a pool with a server's files, within MOST_FILES and MOST_BYTES."""
+
+    def __init__(self) -> None:
+        self.pool = DescriptorPool()
+        self._size = 0
+        self._asked_files: set[str] = set()
+        self._asked_messages: set[str] = set()
+
+    async def add_symbols(self, symbols: tuple[str, ...], ask: _Ask) -> None:
+        for symbol in symbols:
+            self._add(await ask("file_containing_symbol", symbol.removeprefix("/").replace("/", ".")))
+        await self._add_imports(ask)
+
+    def extendable(self) -> list[str]:
+        """Return the messages that allow extensions, and about which the server has not been asked."""
+        return [
+            name
+            for name, symbol in self.pool._symbols.items()
+            if isinstance(symbol.descriptor, pb.DescriptorProto) and symbol.descriptor.extension_range
+            if symbol.file.package != "google.protobuf" and name not in self._asked_messages
+        ]
+
+    async def add_extensions(self, ask: _Ask) -> None:
+        while messages := self.extendable():
+            self._asked_messages.update(messages)
+            for message in messages:
+                numbers = []
+                with suppress(NotFound):  # some servers answer so for a message without extensions
+                    numbers = (await ask("all_extension_numbers_of_type", message)).extension_number
+                for number in sorted(set(numbers)):
+                    known = self.pool._known_extensions.get(message, {}).values()
+                    if all(extension.number != number for extension in known):
+                        self._check_limits()
+                        self._add(await ask("file_containing_extension", (message, number)))
+                        await self._add_imports(ask)
+
+    async def _add_imports(self, ask: _Ask) -> None:
+        while wanted := [name for name in self.pool.missing if name not in self._asked_files]:
+            for name in wanted:
+                self._check_limits()
+                self._asked_files.add(name)
+                try:
+                    self._add(await ask("file_by_filename", name))
+                except NotFound:
+                    if not name.startswith("google/protobuf/"):  # the pool knows these without their files
+                        raise
+
+    def _check_limits(self) -> None:
+        if len(self.pool.files) >= MOST_FILES or self._size > MOST_BYTES:
+            raise SerializationError(f"too many files: {len(self.pool.files)}, {self._size} bytes")
+
+    def _add(self, answer: Any) -> None:
+        for file in answer.file_descriptor_proto:
+            self.pool.add(file)
+            self._size += len(file)
+
+
+async def _ask(call: Any, proto: Any, question: str, value: Any) -> Any:
     """Send one question on a reflection stream, and return the content of its answer. Raises the server's error."""
+    if question == "file_containing_extension":
+        value = proto.ExtensionRequest(*value)
     await call.send_message(proto.ServerReflectionRequest(**{question: value}))
     response = await call.recv_message()
     if response is None:
@@ -109,15 +172,6 @@ async def _ask(call: Any, proto: Any, question: str, value: str) -> Any:
     if kind == "error_response":
         known = answer.error_code in set(Status) - {Status.OK}
         raise rpc_error(Status(answer.error_code) if known else Status.UNKNOWN, answer.error_message)
-    expected = "list_services_response" if question == "list_services" else "file_descriptor_response"
-    if kind != expected:
+    if kind != _ANSWERS.get(question, "file_descriptor_response"):
         raise SerializationError(f"the server answered {question} with {kind or 'nothing'}")
     return answer
-
-
-def _add(pool: DescriptorPool, answer: Any) -> int:
-    """Add the file descriptors in a reflection answer to `pool`. Return their total size in bytes."""
-    files: list[bytes] = answer.file_descriptor_proto
-    for file in files:
-        pool.add(file)
-    return sum(map(len, files))

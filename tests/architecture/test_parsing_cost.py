@@ -30,6 +30,7 @@ from orbit_lite._values.forms import form_of
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.json import from_json
+from orbit_lite.codec.text import from_text
 from orbit_lite.codec.wire import varint
 from orbit_lite.converters.actors import read_call, read_result
 from orbit_lite.converters.json_text import load_json, load_json_strictly
@@ -190,6 +191,26 @@ JSON: dict[str, Case] = {
         lambda size: json.loads(members(size // 4, lambda number: f'"{number}":0')),
         lambda value: from_json(pb.Struct, value),
     ),
+}
+
+
+# ---------------------------------------------------------------- the text format
+
+
+def in_text(head: str, piece: str, tail: str = "") -> Case:
+    return lambda size: head + times(piece, size // 4) + tail, lambda text: from_text(pb.Value, text)
+
+
+TEXT: dict[str, Case] = {
+    "text: comments": in_text("", "# \n", "!"),
+    "text: adjacent strings": in_text("string_value: ", "'a' "),
+    "text: escapes in an open string": in_text("string_value: '", "\\101"),
+    "text: an integer without end": in_text("null_value: ", "9"),
+    "text: almost a float": in_text("number_value: ", "9", "e+x"),
+    "text: almost a bool": in_text("bool_value: ", "0", "2"),
+    "text: a name without end": in_text("[", "a/", "]"),
+    "text: a long list": in_text("list_value { values [", "{},", "{}] }"),
+    "text: a map": in_text("struct_value {", "fields { key: 'a' }", "}"),
 }
 
 
@@ -468,7 +489,7 @@ CONVERTERS: dict[str, Case] = {
     ),
 }
 
-CASES = PROTOBUF | JSON | TRANSPORT | NAMES | REFLECTION | CONVERTERS
+CASES = PROTOBUF | JSON | TEXT | TRANSPORT | NAMES | REFLECTION | CONVERTERS
 
 
 @contextmanager

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from orbit_lite._generator.modules import files_of
 from orbit_lite.codec import DecodeError, EncodeError, decode, encode
-from orbit_lite.codec.json import to_json
 
 pytestmark = pytest.mark.pypy
 
@@ -208,10 +207,10 @@ def test_defaults_times_and_wrappers_are_as_in_a_field(base, more, nullable):
     assert not more.at.is_set(target)
 
 
-def test_equality_and_json_ignore_an_extension_and_copies_keep_their_own(base, more):
+def test_equality_and_to_dict_ignore_an_extension_and_copies_keep_their_own(base, more):
     target = base.Target(id=1)
     more.string_one.set(target, "kept")
-    assert (target, to_json(target)) == (base.Target(id=1), {"id": 1})
+    assert (target, target.to_dict()) == (base.Target(id=1), {"id": 1})
     copies = [copy.copy(target), copy.deepcopy(target), pickle.loads(pickle.dumps(target))]  # noqa: S301
     more.string_one.clear(target)
     assert [more.string_one.get(other) for other in copies] == ["kept"] * 3

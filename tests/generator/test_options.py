@@ -1,6 +1,8 @@
 """Custom options are extensions of the options in the descriptors, and load on request."""
 
+import copy
 import json
+import pickle
 import shutil
 import subprocess
 import sys
@@ -15,7 +17,7 @@ RULES = """syntax = "proto3";
 package rules;
 import "google/protobuf/descriptor.proto";
 message Range { int32 least = 1; int32 most = 2; }
-extend google.protobuf.MessageOptions { string table = 5000; }
+extend google.protobuf.MessageOptions { string table = 5000 [(weight) = 3]; }
 extend google.protobuf.FieldOptions { Range range = 5000; repeated int32 levels = 5001; int32 weight = 5002; }
 extend google.protobuf.EnumOptions { bool flags = 5000; }
 extend google.protobuf.EnumValueOptions { string label = 5000; }
@@ -97,6 +99,22 @@ def test_each_kind_of_declaration_has_its_options(rules, shop):
         assert rules.label.get(options_of(shop.Status, name)) == "Paid"
     for name in ("buy_now", "BuyNow"):
         assert rules.route.get(options_of(Shop, name)) == "/buy"
+
+
+def test_an_extension_has_its_options(rules):
+    assert rules.weight.get(options_of(rules.table)) == 3
+    assert not rules.weight.is_set(options_of(rules.range))
+    with pytest.raises(TypeError, match="no name"):
+        options_of(rules.range, "least")
+
+
+def test_copies_of_options_keep_their_own_custom_options(rules, shop):
+    options = options_of(shop.Order, "item_count")
+    options._unknown_fields += b"\xfb\x7f\x18\x01\xfc\x7f"  # a group, with a field of the number of `deprecated`
+    before = bytes(options)
+    copies = [copy.copy(options), copy.deepcopy(options), options.__replace__(), pickle.loads(pickle.dumps(options))]  # noqa: S301
+    rules.levels.clear(options)
+    assert [(bytes(other), rules.levels.get(other)) for other in copies] == [(before, [3, 4])] * 4
 
 
 def test_a_oneof_has_its_options(rules, shop):

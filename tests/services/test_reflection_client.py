@@ -7,6 +7,7 @@ from typing import Any
 
 import betterproto
 import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from orbit_lite.errors import SerializationError
 from orbit_lite.rpc import NotFound, Unimplemented, UnknownError
@@ -129,3 +130,18 @@ async def test_a_code_that_is_no_status_is_unknown(connect: Any) -> None:
     error = v1.ServerReflectionResponse(error_response=v1.ErrorResponse(99, "odd"))
     with pytest.raises(UnknownError, match="odd"):
         await ReflectionClient(await connect(Scripted(lambda kind, value: error))).pool_for("x.Y")
+
+
+@pytest.mark.parametrize("refusal", [NotFound, Unimplemented, UnknownError])
+async def test_a_server_that_ends_the_stream_at_a_question_about_extensions_gives_a_pool(connect, caplog, refusal):
+    messages = [{"name": name, "extension_range": [{"start": 1, "end": 9}]} for name in "AB"]
+
+    def answer(kind, value):
+        if kind != "file_containing_symbol":
+            raise refusal("extensions are not supported")
+        return files(FileDescriptorProto(name="a.proto", message_type=messages).SerializeToString())
+
+    client = ReflectionClient(await connect(Scripted(answer)))
+    for _ in range(2):
+        assert (await client.pool_for("A")).find("B")
+    assert "extensions may be missing" in caplog.text

@@ -13,6 +13,7 @@ import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec._given import list_to_send
 from orbit_lite.codec._json import values as leaves
+from orbit_lite.codec._known_extensions import known_extensions, read_extensions
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError
 from orbit_lite.codec.errors import CodecLimits, DecodeError
@@ -36,7 +37,7 @@ WRAPPERS = {cls: kind for cls in WELL_KNOWN.values() if (kind := cls.__name__.re
 BARE: tuple[type[Any], ...] = (*WRAPPERS, pb.ListValue, pb.Struct)
 _ORIGINS: dict[str, type[Any]] = {**WELL_KNOWN, "google.protobuf.NullValue": pb.NullValue}
 #: The limits for decoding. MAX_DEPTH levels in JSON can be twice as many in bytes, where a map entry is a message too.
-_OWN = CodecLimits(max_depth=2 * MAX_DEPTH)
+LIMITS = CodecLimits(max_depth=2 * MAX_DEPTH)
 
 
 class JsonError(SerializationError):
@@ -108,6 +109,22 @@ def hint(name: object, known: Iterable[str]) -> str:
     return f"; it has {', '.join(known) or 'none'}" if len(known) <= 12 else ""
 
 
+def no_such_field(message: str, name: object, known: Iterable[str]) -> str:
+    """Return the problem with a name that is neither a field nor a known extension of a message."""
+    if isinstance(name, str) and name.startswith("["):
+        return f"{message} has no such extension here; check the name, and import the module that declares it"
+    return f"{message} has no such field{hint(name, known)}"
+
+
+def class_and_bytes(message: betterproto.Message) -> tuple[type[Any], bytes]:
+    """Return a message's class and its encoding. Raises EncodeError.
+
+    Writers decode these again: that drops empty values that reads have stored, and gives all values the right types.
+    """
+    cls = message.__class__  # the detail of an error only stands in for a message of this class
+    return cls, encode(message) if type(message) is cls else bytes(message)
+
+
 def too_deep(path: str) -> JsonError:
     return JsonError(path[:200], f"nested deeper than {MAX_DEPTH} messages")
 
@@ -169,9 +186,13 @@ class Reader:
             place = f"{path}.{shown(name)}"
             field = known.get(name)
             if field is None:
-                if self._ignore_unknown:
-                    continue
-                raise JsonError(place, f"{name_of(cls)} has no such field{hint(name, known)}")
+                extension = known_extensions(cls).get(name) if str(name).startswith("[") else None
+                if extension is None and not self._ignore_unknown:
+                    raise JsonError(place, no_such_field(name_of(cls), name, known))
+                if extension is not None and (item is not None or takes_null(extension.field)):
+                    encoded = extension.encode(self._field(extension.field, item, place, depth))
+                    state["_unknown_fields"] = state.get("_unknown_fields", b"") + encoded
+                continue
             if (other := given.setdefault(field.name, name)) != name:
                 raise JsonError(place, f"the same field is given as {shown(other)} too")
             if item is None and not takes_null(field):
@@ -229,7 +250,7 @@ class Reader:
             return self.message(field.cls or object, value, path, depth - 1)
         try:
             if field.kind == "enum":
-                return _read_enum(field, value, ignore_unknown=self._ignore_unknown)
+                return read_enum(field, value, ignore_unknown=self._ignore_unknown)
             if field.kind == "timestamp":
                 return join_timestamp(*leaves.read_timestamp(value), 0)
             if field.kind == "duration":
@@ -293,7 +314,7 @@ def takes_null(field: FieldPlan) -> bool:
     return origin_of(field.cls) in (pb.Value, pb.NullValue) and field.label not in (Label.REPEATED, Label.MAP)
 
 
-def _read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
+def read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
     """Convert a JSON name or number to a member of the field's enum. An open enum also accepts undeclared numbers."""
     cls: Any = field.cls
     names: dict[str, Any] = getattr(cls, "_by_json_name", cls._member_map_)
@@ -322,9 +343,11 @@ class Writer:
     Args:
         defaults: whether to include scalars, lists and maps that are not set.
         types: returns the class for the full name of a message in an Any.
+        extensions: whether to include the known extensions.
     """
 
-    def __init__(self, defaults: bool, types: Types) -> None:
+    def __init__(self, defaults: bool, types: Types, *, extensions: bool = False) -> None:
+        self._extensions = extensions
         self._defaults = defaults
         self._types = types
         self._special: dict[type[Any], Callable[[Mapping[str, Any], str, int], Json]] = {
@@ -336,9 +359,15 @@ class Writer:
             **{cls: partial(self._bare, cls) for cls in BARE},
         }
 
+    def write(self, message: betterproto.Message) -> Json:
+        try:
+            return self.message(self.read(*class_and_bytes(message), "$"), "$", MAX_DEPTH)
+        except RecursionError as error:
+            raise JsonError("$", "nested too deeply for what is left of the stack") from error
+
     def read(self, cls: type[Any], body: bytes, path: str) -> betterproto.Message:
         try:
-            message: betterproto.Message = decode(cls, body, limits=_OWN)
+            message: betterproto.Message = decode(cls, body, limits=LIMITS)
         except DecodeError as error:
             raise JsonError(path, f"broken inside: {error.message}") from error
         return message
@@ -360,6 +389,13 @@ class Writer:
                 shown[field.json_name] = self._field(field, value, place, depth)
             elif self._defaults and (default := _default(field)) is not None:
                 shown[field.json_name] = self._field(field, default, place, depth)
+        if state["_unknown_fields"] and self._extensions:
+            try:
+                extensions, _ = read_extensions(type(message), state["_unknown_fields"], LIMITS)
+            except (DecodeError, ValueError) as error:
+                raise JsonError(path, f"an extension cannot be read: {error}") from error
+            for field, value in extensions:
+                shown[field.json_name] = self._field(field, value, f"{path}.{field.json_name}", depth)
         return shown
 
     def _field(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:

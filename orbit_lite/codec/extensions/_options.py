@@ -7,6 +7,7 @@ Generated modules contain no options. The first request reads them from the desc
 
 from __future__ import annotations
 
+import copyreg
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,6 +21,7 @@ import betterproto.lib.google.protobuf as pb
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.declarations import DescriptorError, SymbolNotFound, get
 from orbit_lite.codec.descriptors import DescriptorPool
+from orbit_lite.codec.extensions._extension import Extension
 from orbit_lite.codec.generated import ServiceBase
 from orbit_lite.codec.plan import plan_of
 from orbit_lite.errors import quote
@@ -34,6 +36,14 @@ _OPTIONS: Mapping[type, type[betterproto.Message]] = {
     pb.ServiceDescriptorProto: pb.ServiceOptions,
     pb.MethodDescriptorProto: pb.MethodOptions,
 }
+
+
+def _reduce(options: betterproto.Message) -> tuple[Any, ...]:
+    return decode, (type(options), encode(options))
+
+
+for _cls in _OPTIONS.values():
+    copyreg.pickle(_cls, _reduce)  # betterproto's own parser misreads a custom option that is a group
 
 
 # Enums go first: mypy lets an enum of the default style pass for any class.
@@ -51,21 +61,27 @@ def options_of(cls: type[betterproto.Message], *, oneof: str) -> pb.OneofOptions
 def options_of(cls: type[ServiceBase]) -> pb.ServiceOptions: ...
 @overload
 def options_of(cls: type[ServiceBase], name: str) -> pb.MethodOptions: ...
-def options_of(cls: type[Any], name: str | None = None, *, oneof: str | None = None) -> betterproto.Message:
+@overload
+def options_of(cls: Extension[Any, Any]) -> pb.FieldOptions: ...
+def options_of(cls: Any, name: str | None = None, *, oneof: str | None = None) -> betterproto.Message:
     """Return a copy of the options of a message, enum or service, or of one of its fields, oneofs, values or methods.
 
     Args:
-        cls: a generated message, enum or base class of a service, or a subclass of one.
+        cls: a generated message, enum or base class of a service, or a subclass of one; or an extension.
         name: the field, value or method, by its name in Python or else in the .proto file.
         oneof: a oneof of the message, by its name in the .proto file.
 
     Raises:
-        TypeError: `cls` is no such class, or both `name` and `oneof` are passed.
+        TypeError: `cls` is no such class, or `name` and `oneof` are passed together or for an extension.
         SymbolNotFound: the class has no such name, or descriptors.binpb does not describe the class.
         DescriptorError: the generated package has no descriptors.binpb.
     """
+    if isinstance(cls, Extension):
+        if name is not None or oneof is not None:
+            raise TypeError("options_of takes no name and no oneof for an extension")
+        return _options_in(_descriptor_of(cls._hint.__module__, cls._full_name))
     generated = _generated_base_of(cls)
-    descriptor = _descriptor_of(generated)
+    descriptor = _descriptor_of(generated.__module__, _full_name_of(generated))
     if name is not None and oneof is not None:
         raise TypeError("options_of takes a name or a oneof, but not both")
     if name is not None:
@@ -74,6 +90,10 @@ def options_of(cls: type[Any], name: str | None = None, *, oneof: str | None = N
         if oneof not in (oneofs := _oneofs_of(descriptor)):
             raise SymbolNotFound(f"{generated.__name__} has no oneof {quote(oneof)!r}")
         descriptor = oneofs[oneof]
+    return _options_in(descriptor)
+
+
+def _options_in(descriptor: Any) -> betterproto.Message:
     options = get(descriptor, "options", None)
     return decode(_OPTIONS[type(descriptor)], b"" if options is None else encode(options))
 
@@ -83,17 +103,18 @@ def _generated_base_of(cls: type[Any]) -> type[Any]:
     for base in getattr(cls, "__mro__", ()):
         if "_full_name" in vars(base) or ServiceBase in base.__bases__:
             return base  # type: ignore[no-any-return]  # a class
-    wanted = "the class of a message, an enum or a service's Base that `orbit-lite generate` has written"
+    wanted = (
+        "the class of a message, an enum or a service's Base that `orbit-lite generate` has written, or an extension"
+    )
     raise TypeError(f"options_of takes {wanted}, and got {quote(repr(cls))}")
 
 
-def _descriptor_of(generated: type[Any]) -> Any:
-    """Return the descriptor of a generated class. Raises SymbolNotFound and DescriptorError."""
-    full_name = _full_name_of(generated)
-    symbol = _pool_of(generated.__module__).find(full_name)
+def _descriptor_of(module_name: str, full_name: str) -> Any:
+    """Return the descriptor of a declaration in a generated module. Raises SymbolNotFound and DescriptorError."""
+    symbol = _pool_of(module_name).find(full_name)
     if symbol is None:
         raise SymbolNotFound(
-            f"the descriptors.binpb of {generated.__module__} does not describe {full_name}. "
+            f"the descriptors.binpb of {module_name} does not describe {full_name}. "
             "Each `orbit-lite generate` replaces that file: pass all .proto files of one output folder to one command"
         )
     return symbol.descriptor

@@ -15,7 +15,7 @@ import betterproto
 import betterproto.lib.google.protobuf as pb
 from betterproto.utils import hybridmethod
 
-from orbit_lite.codec import generated
+from orbit_lite.codec import _known_extensions, generated
 from orbit_lite.codec._json.dicts import read_plain, write_plain
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.plan import CLASSES, converted, raw_state
@@ -58,10 +58,8 @@ def class_named(full_name: str, *, nullable: bool) -> type[Any] | None:
 
 def full_name_of(cls: type) -> str:
     """Return the name of a message class in its .proto file. Raises TypeError if the class does not know it."""
-    if hasattr(cls, "_full_name"):
-        return str(cls._full_name)
-    if cls in _ORIGINS.values():
-        return f"google.protobuf.{cls.__name__}"
+    if name := _known_extensions.full_name_of(cls):
+        return name
     raise TypeError(f"{cls.__name__} does not know its name in the .proto file: make it with `orbit-lite generate`")
 
 

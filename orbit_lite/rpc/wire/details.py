@@ -7,6 +7,7 @@ Our callers read a tuple of `StatusDetail`s from an error, and grpclib's a list 
 
 from __future__ import annotations
 
+import copy
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -69,6 +70,9 @@ class _Decoded(StatusDetail):
 
     def __repr__(self) -> str:
         return repr(self._message)
+
+    def __copy__(self) -> _Decoded:
+        return _Decoded(self._detail, copy.copy(self._message))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return StatusDetail, (self.type_url, self.value)

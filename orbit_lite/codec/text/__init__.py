@@ -1,0 +1,48 @@
+"""Convert messages to protobuf's text format and back. People keep configuration and test data in it.
+
+    order = from_text(Order, 'number: 7 address { city: "Oslo" }')
+    print(to_text(order))
+
+Source: https://protobuf.dev/reference/protobuf/textformat-spec/.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import betterproto
+
+from orbit_lite.codec._json.messages import Types, known_class
+from orbit_lite.codec.text._reader import Reader
+from orbit_lite.codec.text._writer import Writer
+
+__all__ = ["from_text", "to_text"]
+
+_M = TypeVar("_M", bound=betterproto.Message)
+
+
+def to_text(message: betterproto.Message, *, types: Types = known_class, unknown_fields: bool = False) -> str:
+    """Return the message in the text format, with one field on each line.
+
+    Args:
+        types: returns the class for the full name of a message in an Any.
+        unknown_fields: whether to show unknown fields by their numbers. `from_text` refuses such a text.
+
+    Raises:
+        EncodeError: the message cannot be encoded, is nested too deeply, or has an invalid extension.
+    """
+    return Writer(types, unknown_fields=unknown_fields).write(message)
+
+
+def from_text(cls: type[_M], text: str | bytes, *, types: Types = known_class) -> _M:
+    """Return the message of class `cls` that the text describes.
+
+    Args:
+        text: the text, or the bytes of a file. These are UTF-8, unless a byte order mark names another encoding.
+        types: returns the class for the full name of a message in an Any.
+
+    Raises:
+        ParseError: the text is malformed, or does not fit the class. The error gives line and column.
+    """
+    message: _M = Reader(text, types).read(cls)
+    return message

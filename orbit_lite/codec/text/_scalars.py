@@ -1,0 +1,127 @@
+"""Read and write the single values of the text format: numbers, booleans, enums and strings."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Any
+
+import betterproto.lib.google.protobuf as pb
+
+from orbit_lite.codec._json import values as leaves
+from orbit_lite.codec._json.messages import name_of, origin_of, read_enum
+from orbit_lite.codec.plan import FieldPlan
+from orbit_lite.codec.text._tokens import Tokens
+
+_INTEGER = re.compile(r"0[xX][0-9A-Fa-f]+|0[0-7]*|[1-9][0-9]*")
+_FLOAT = re.compile(r"((?:(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[fF]?")
+_BOOLEANS = {"true": True, "True": True, "t": True, "false": False, "False": False, "f": False}
+_UNSIGNED = ("uint32", "uint64", "fixed32", "fixed64")
+#: The least number that rounds to infinity as a 32-bit float.
+_FLOAT_OVERFLOW = 2.0**128 - 2.0**103
+
+_NAMED_ESCAPES = {ord(character): f"\\{name}" for character, name in zip("\n\r\t\"'\\", "nrt\"'\\", strict=True)}
+_ASCII_ESCAPES = {code: f"\\{code:03o}" for code in (*range(32), 127)} | _NAMED_ESCAPES
+#: `surrogateescape` has turned each byte that is no text into the character U+DC00 plus that byte.
+_ESCAPES = _ASCII_ESCAPES | {0xDC00 + byte: f"\\{byte:03o}" for byte in range(128, 256)}
+
+
+def show_scalar(field: FieldPlan, value: Any) -> str:
+    """Return the text for one value of a scalar or enum field."""
+    if isinstance(value, str | bytes):
+        return show_string(value)
+    if field.kind == "enum":
+        cls: Any = field.cls
+        name = "NULL_VALUE" if origin_of(cls) is pb.NullValue and value == 0 else cls.try_value(value).name
+        return str(int(value) if name is None else getattr(cls, "_proto_names", {}).get(name, name))
+    if field.kind == "float" and math.isfinite(value):
+        value = leaves.show_scalar("float", value)
+    return str(value).lower()
+
+
+def show_string(value: str | bytes) -> str:
+    """Return text or bytes in quotation marks, on one line."""
+    text = value if isinstance(value, str) else value.decode("ascii", "surrogateescape")
+    return f'"{text.translate(_ESCAPES)}"'
+
+
+def read_scalar(tokens: Tokens, field: FieldPlan) -> Any:
+    """Read one value of a scalar or enum field. Raises ParseError."""
+    start = tokens.start
+    try:
+        match field.kind:
+            case "bytes":
+                return tokens.take_string()
+            case "string":
+                return tokens.take_string().decode()
+            case "lax_string":
+                return tokens.take_string().decode(errors="surrogateescape")
+            case "float" | "double":
+                return _read_float(tokens, field.kind)
+            case "bool":
+                return _read_bool(tokens)
+            case "enum":
+                return _read_enum(tokens, field)
+        if field.kind in _UNSIGNED and tokens.current == "-":
+            raise ValueError(f"a {field.kind} has no sign")
+        return leaves.read_scalar(field.kind, _read_integer(tokens, "an integer"))
+    except UnicodeDecodeError:
+        raise tokens.error("the string's escapes are not UTF-8", start) from None
+    except ValueError as error:
+        raise tokens.error(str(error), start) from None
+
+
+def skip_scalar(tokens: Tokens) -> None:
+    """Move past a value of any scalar type. Raises ParseError."""
+    if tokens.is_string:
+        tokens.take_string()
+        return
+    tokens.skip("-")
+    if not (tokens.is_name or _INTEGER.fullmatch(tokens.current) or _FLOAT.fullmatch(tokens.current)):
+        raise tokens.unexpected("a value")
+    tokens.take()
+
+
+def _read_integer(tokens: Tokens, expected: str) -> int:
+    sign = -1 if tokens.skip("-") else 1
+    if not _INTEGER.fullmatch(tokens.current):
+        raise tokens.unexpected(expected)
+    digits = tokens.take().lower()
+    if len(digits.lstrip("0x")) > 22:  # 64 bits in octal; converting a long number takes quadratic time
+        raise ValueError("the number is outside the range of all integers")
+    if digits.startswith("0x"):
+        return sign * int(digits, 16)
+    return sign * int(digits, 8 if digits.startswith("0") else 10)
+
+
+def _read_float(tokens: Tokens, kind: str) -> float:
+    is_negative = tokens.skip("-")
+    number = _FLOAT.fullmatch(tokens.current)
+    if number is None and tokens.current.lower() not in ("inf", "infinity", "nan"):
+        raise tokens.unexpected("a decimal number")
+    value = float(number[1] if number else tokens.current)
+    tokens.take()
+    if kind == "float" and value >= _FLOAT_OVERFLOW:
+        value = math.inf
+    return -value if is_negative else value
+
+
+def _read_bool(tokens: Tokens) -> bool:
+    if tokens.current in _BOOLEANS:
+        return _BOOLEANS[tokens.take()]
+    if not re.fullmatch("(?:0[xX])?0*[01]", tokens.current):
+        raise tokens.unexpected("true or false")
+    return tokens.take().endswith("1")
+
+
+def _read_enum(tokens: Tokens, field: FieldPlan) -> Any:
+    cls: Any = field.cls
+    if not tokens.is_name:
+        return read_enum(field, _read_integer(tokens, f"a name or number of {name_of(cls)}"), ignore_unknown=False)
+    name = tokens.take()
+    member = read_enum(field, name, ignore_unknown=False)
+    # JSON also takes Python's names. A file with these would work in no other implementation.
+    renamed = getattr(cls, "_proto_names", None)
+    if renamed is not None and name not in renamed.values() and (name in renamed or name not in cls._member_map_):
+        raise ValueError(f'{name_of(cls)} has no "{name}"; did you mean {show_scalar(field, member)}?')
+    return member

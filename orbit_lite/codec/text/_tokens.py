@@ -1,0 +1,120 @@
+"""Split a text into the tokens of protobuf's text format, and say where an error is."""
+
+from __future__ import annotations
+
+import re
+
+from orbit_lite import _text
+from orbit_lite.errors import ParseError, quote
+
+# No pattern repeats a group or tries a place twice, so time is linear and memory constant.
+_BLANKS = re.compile(r"[ \t\n\v\f]*")
+_COMMENT = re.compile(r"#[^\n\0]*[ \t\n\v\f]*")
+#: A number with whatever sticks to it, a name, a single other character, or the end.
+_TOKEN = re.compile(r"\.?[0-9][\w.]*(?:(?<=[eE])[+-][\w.]*)?|\w+|.|", re.ASCII | re.DOTALL)
+_UNESCAPED = {mark: re.compile(rf"[^{mark}\\\n\0\ud800-\udfff]*") for mark in "'\""}
+_ESCAPE = re.compile(
+    r"""\\(?:[abfnrtv?\\'"]|[0-7]{1,3}|[xX][0-9A-Fa-f]{1,2}|u[0-9A-Fa-f]{4}|U00(?:0[0-9A-Fa-f]|10)[0-9A-Fa-f]{4})"""
+)
+_CONTROLS = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
+
+
+class Tokens:
+    """A cursor over the tokens of a text. The constructor and all methods raise ParseError.
+
+    Attributes:
+        current: the token at the cursor, or "" at the end. For a string, it is only the opening quotation mark.
+        start: the position of that token in the text.
+    """
+
+    def __init__(self, text: str | bytes) -> None:
+        try:
+            # Invalid UTF-8 becomes surrogates, which are refused at their place, unless that is in a comment.
+            self._text = _text.clean_lines(text) if isinstance(text, str) else _text.decode(text, "surrogateescape")
+        except ValueError as error:
+            raise ParseError(f"line 1, column 1: the text {error}") from None
+        self._move_to(0)
+
+    def _move_to(self, position: int) -> None:
+        position += len(self._match(_BLANKS, position))
+        while self._text.startswith("#", position):
+            position += len(self._match(_COMMENT, position))
+        self.start = position
+        self.current = self._match(_TOKEN, position)
+
+    def _match(self, pattern: re.Pattern[str], position: int) -> str:
+        found = pattern.match(self._text, position)
+        return found[0] if found else ""
+
+    def take(self) -> str:
+        """Return the current token, and move to the next."""
+        token = self.current
+        self._move_to(self.start + len(token))
+        return token
+
+    def skip(self, *tokens: str) -> bool:
+        """Move past the current token if it is one of these. Return whether it was."""
+        return self.current in tokens and bool(self.take())
+
+    def expect(self, token: str) -> None:
+        if not self.skip(token):
+            raise self.unexpected(f'"{token}"')
+
+    @property
+    def is_name(self) -> bool:
+        return self.current.isascii() and self.current.isidentifier()
+
+    @property
+    def is_string(self) -> bool:
+        return self.current in _UNESCAPED
+
+    def take_string(self) -> bytes:
+        """Return the bytes of the string at the cursor, joined with the strings that directly follow it."""
+        if not self.is_string:
+            raise self.unexpected("a string in quotation marks")
+        content = bytearray()
+        while self.is_string:
+            position = self.start + 1
+            while not self._text.startswith(self.current, position):
+                piece = self._match(_UNESCAPED[self.current], position) or self._match(_ESCAPE, position)
+                if not piece:
+                    raise self._broken_string(position)
+                try:
+                    content += _unescape(piece[1:]) if piece[0] == "\\" else piece.encode()
+                except ValueError:
+                    raise self.error(f"{piece} is neither a byte nor a character", position) from None
+                position += len(piece)
+            self._move_to(position + 1)
+        return bytes(content)
+
+    def _broken_string(self, position: int) -> ParseError:
+        character = self._text[position : position + 1]
+        if character in ("", "\n"):
+            return self.error("the string is not closed in its line")
+        if character == "\\":
+            return self.error("no such escape; write a backslash as \\\\", position)
+        if character == "\0":
+            return self.error("write a null character as \\0", position)
+        return self.error("the text is not UTF-8 here: save it as UTF-8", position)
+
+    def unexpected(self, expected: str) -> ParseError:
+        found = "a string" if self.is_string else ascii(quote(self.current, 50)) if self.current else "the end"
+        return self.error(f"expected {expected}, found {found}")
+
+    def error(self, problem: str, position: int | None = None) -> ParseError:
+        """Return the error for a problem at this position in the text, or else at the cursor."""
+        position = self.start if position is None else position
+        line = self._text.count("\n", 0, position) + 1
+        column = position - self._text.rfind("\n", 0, position)
+        return ParseError(f"line {line}, column {column}: {problem}")
+
+
+def _unescape(escape: str) -> bytes:
+    """Return the bytes for an escape without its backslash. Raises ValueError for a surrogate, or a byte above 255."""
+    if escape[0] in "uU":
+        return chr(int(escape[1:], 16)).encode()
+    if escape[0] in "xX":
+        return bytes([int(escape[1:], 16)])
+    if escape.isdigit():
+        return bytes([int(escape, 8)])
+    return _CONTROLS.get(escape, escape).encode()
