@@ -12,21 +12,21 @@ UTF-8 can encode, and numbers reach the ends of their ranges. Arguments narrow w
 from __future__ import annotations
 
 import functools
-import itertools
-from collections.abc import Collection, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Collection
+from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 import betterproto
 
 from orbit_lite import model, raft
+from orbit_lite.codec._known_extensions import IMPORTED
 from orbit_lite.converters.json_text import dump_json
-from orbit_lite.converters.presence import build
 
 try:
     from hypothesis import strategies as st
     from hypothesis.strategies import SearchStrategy
-    from hypothesis.vendor import pretty
+
+    from orbit_lite.testing._protos import Messages
 except ModuleNotFoundError as error:
     if error.name != "hypothesis":
         raise
@@ -398,78 +398,21 @@ def read_index_responses() -> SearchStrategy[raft.ReadIndexResponse]:
 
 # Messages of any class
 
-_SCALARS: Mapping[str, SearchStrategy[object]] = {
-    betterproto.TYPE_BOOL: st.booleans(),
-    betterproto.TYPE_INT32: _int32,
-    betterproto.TYPE_INT64: _int64,
-    betterproto.TYPE_SINT32: _int32,
-    betterproto.TYPE_SINT64: _int64,
-    betterproto.TYPE_SFIXED32: _int32,
-    betterproto.TYPE_SFIXED64: _int64,
-    betterproto.TYPE_UINT32: _uint32,
-    betterproto.TYPE_UINT64: _uint64,
-    betterproto.TYPE_FIXED32: _uint32,
-    betterproto.TYPE_FIXED64: _uint64,
-    betterproto.TYPE_FLOAT: st.floats(width=32),
-    betterproto.TYPE_DOUBLE: st.floats(),
-    betterproto.TYPE_STRING: st.text(max_size=20),
-    betterproto.TYPE_BYTES: st.binary(max_size=20),
-}
 
-_TEN_THOUSAND_YEARS = timedelta(seconds=315_576_000_000)  # the range of google.protobuf.Duration
+def protos(cls: type[_M], *, unknown_fields: bool = False) -> SearchStrategy[_M]:
+    """Draw messages of any betterproto class: well-formed, but with any field unset and any enum number.
+
+    Use them to test code that must handle anything a peer may send. Required fields are set, closed enums have only
+    their own numbers, and well-known types are valid. An Any holds a well-known type, or a generated message from the
+    module of `cls`. Extensions whose modules are imported are set in some of the messages.
+
+    Args:
+        unknown_fields: whether to add fields that the class lacks, as a peer with a newer schema does.
+    """
+    return _protos(cls, unknown_fields, sum(map(len, IMPORTED.values())))  # type: ignore[arg-type]  # a class is hashable
 
 
 @functools.cache
-def protos(cls: type[_M]) -> SearchStrategy[_M]:
-    """Draw messages of any betterproto class: well-formed, but with any field unset and any enum number.
-
-    Use them to test code that must handle anything a peer may send. Timestamps stay within the years of a datetime.
-    Required fields are set, and closed enums have only their own numbers.
-    """
-    pretty.for_type_by_name(cls.__module__, cls.__name__, _show)
-    layout = cls._betterproto  # type: ignore[arg-type]  # a classproperty belongs to the class
-    plain: dict[str, SearchStrategy[object]] = {}
-    groups: dict[str, list[SearchStrategy[dict[str, object]]]] = {}
-    for name, field in layout.meta_by_field_name.items():
-        values = _field_values(layout, name, field)
-        if field.group:
-            groups.setdefault(field.group, []).append(st.fixed_dictionaries({name: values}))
-        else:
-            plain[name] = values
-    needed = {
-        name: plain.pop(name) for name, one in layout.meta_by_field_name.items() if getattr(one, "required", False)
-    }
-    parts: list[SearchStrategy[dict[str, object]]] = [st.fixed_dictionaries(needed, optional=plain)]
-    parts += [st.one_of(st.just({}), *members) for members in groups.values()]
-    return st.tuples(*parts).map(lambda drawn: build(cls, **dict(itertools.chain(*(part.items() for part in drawn)))))
-
-
-def _show(message: object, printer: Any, cycle: bool) -> None:
-    # Hypothesis would read every attribute of a dataclass, which fails on an unset oneof and sets all other fields.
-    printer.text(repr(message))
-
-
-def _field_values(
-    layout: betterproto.ProtoClassMetadata, name: str, field: betterproto.FieldMetadata
-) -> SearchStrategy[object]:
-    if field.map_types:
-        key_type, value_type = field.map_types
-        values = _values(field, value_type, layout.cls_by_field[f"{name}.value"])
-        return st.dictionaries(_SCALARS[key_type], values, max_size=3)
-    values = _values(field, field.proto_type, layout.cls_by_field[name])
-    return st.lists(values, max_size=3) if layout.default_gen[name] is list else values
-
-
-def _values(field: betterproto.FieldMetadata, proto_type: str, cls: Any) -> SearchStrategy[object]:
-    proto_type = field.wraps or proto_type
-    if getattr(field, "closed", False):
-        return st.sampled_from(list(cls))
-    if proto_type == betterproto.TYPE_ENUM:
-        return (st.sampled_from(list(cls)) | _int32).map(cls.try_value)
-    if proto_type != betterproto.TYPE_MESSAGE:
-        return _SCALARS[proto_type]
-    if cls is datetime:
-        return timestamps()
-    if cls is timedelta:
-        return st.timedeltas(-_TEN_THOUSAND_YEARS, _TEN_THOUSAND_YEARS)
-    return st.deferred(lambda: protos(cls))  # deferred, because a class may contain itself
+def _protos(cls: type, unknown_fields: bool, _extensions: int) -> SearchStrategy[Any]:
+    """Build a strategy once, and again after the number of imported extensions has changed."""
+    return Messages(cls.__module__, unknown_fields=unknown_fields).of(cls)
