@@ -28,7 +28,7 @@ import betterproto.lib.google.protobuf as pb
 from betterproto.casing import snake_case
 from betterproto.enum import EnumType
 
-from orbit_lite.codec._known_extensions import KnownExtension
+from orbit_lite.codec._json.extensions import KnownExtension
 from orbit_lite.codec.binary import decode
 from orbit_lite.codec.declarations import (
     DescriptorError,

@@ -268,7 +268,7 @@ class Message(betterproto.Message):
         return f"{type(self).__name__}({', '.join(shown)})"
 
     __copy__ = copy_of
-    __deepcopy__ = deep_copy_of
+    __deepcopy__ = deep_copy_of  # type: ignore[assignment]  # betterproto calls the memo `_`
 
     def __replace__(self, /, **changes: Any) -> Self:
         """Return a copy with these fields changed, for `copy.replace`. Other fields stay set or unset as they were."""

@@ -194,7 +194,8 @@ def plan_of(cls: type[betterproto.Message]) -> MessagePlan:
             cls._orbit_prepare(plan)  # type: ignore[attr-defined]
         elif cls.__module__.startswith(("betterproto.lib.", "orbit_lite.")):
             # Options and the classes of a DescriptorPool: betterproto's own copies would drop their extensions.
-            for name, method in {"__copy__": copy_of, "__deepcopy__": deep_copy_of, "__replace__": changed}.items():
+            methods: dict[str, object] = {"__copy__": copy_of, "__deepcopy__": deep_copy_of, "__replace__": changed}
+            for name, method in methods.items():
                 setattr(cls, name, method)
         cls._orbit_plan = plan  # type: ignore[attr-defined]
     return plan
@@ -309,8 +310,9 @@ def deep_copy_of(message: M, memo: dict[int, Any] | None = None) -> M:
 def changed(message: M, /, **changes: Any) -> M:
     """Return a shallow copy in which these fields are assigned. Raises TypeError for a name that is no field."""
     made = copy.copy(message)
+    names = {field.name for field in plan_of(type(message)).fields}
     for name, value in changes.items():
-        if name not in message._betterproto.meta_by_field_name:
+        if name not in names:
             raise TypeError(f"{type(message).__name__} has no field {name!r}")
         setattr(made, name, value)
     return made

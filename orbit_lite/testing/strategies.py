@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 import betterproto
 
 from orbit_lite import model, raft
-from orbit_lite.codec._known_extensions import IMPORTED
+from orbit_lite.codec._json.extensions import IMPORTED
 from orbit_lite.converters.json_text import dump_json
 
 try:

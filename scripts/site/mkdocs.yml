@@ -154,7 +154,7 @@ nav:
           - etcd: reference/python/orbit_lite.etcd.md
           - Protobuf: reference/python/orbit_lite.codec.md
           - Protobuf as JSON: reference/python/orbit_lite.codec.json.md
-          - Protobuf as JSON: reference/python/orbit_lite.codec.text.md
+          - Protobuf as text: reference/python/orbit_lite.codec.text.md
           - Extensions and options: reference/python/orbit_lite.codec.extensions.md
           - Protobuf's well-known types: reference/python/orbit_lite.codec.well_known.md
           - The same in the default style: reference/python/orbit_lite.codec.well_known.default.md

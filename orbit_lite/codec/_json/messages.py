@@ -13,7 +13,7 @@ import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec._given import list_to_send
 from orbit_lite.codec._json import values as leaves
-from orbit_lite.codec._known_extensions import known_extensions, read_extensions
+from orbit_lite.codec._json.extensions import known_extensions, read_extensions
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError
 from orbit_lite.codec.errors import CodecLimits, DecodeError

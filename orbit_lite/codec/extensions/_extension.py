@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 import betterproto
 
 from orbit_lite.codec._given import list_to_keep
-from orbit_lite.codec._known_extensions import IMPORTED, KnownExtension, full_name_of
+from orbit_lite.codec._json.extensions import IMPORTED, KnownExtension, full_name_of
 from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.binary import decode
 from orbit_lite.codec.message import Message

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite.codec._json.extensions import KnownExtension, known_extensions
 from orbit_lite.codec._json.messages import (
     LIMITS,
     MAX_DEPTH,
@@ -17,7 +18,6 @@ from orbit_lite.codec._json.messages import (
     no_such_field,
     origin_of,
 )
-from orbit_lite.codec._known_extensions import KnownExtension, known_extensions
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of

@@ -8,6 +8,7 @@ from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite.codec._json.extensions import read_extensions
 from orbit_lite.codec._json.messages import (
     LIMITS,
     MAX_DEPTH,
@@ -17,7 +18,6 @@ from orbit_lite.codec._json.messages import (
     class_of_url,
     origin_of,
 )
-from orbit_lite.codec._known_extensions import read_extensions
 from orbit_lite.codec.binary import decode
 from orbit_lite.codec.errors import DecodeError, EncodeError
 from orbit_lite.codec.plan import FieldPlan, Label, field_states, is_sent, plan_of

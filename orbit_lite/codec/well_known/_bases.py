@@ -15,7 +15,8 @@ import betterproto
 import betterproto.lib.google.protobuf as pb
 from betterproto.utils import hybridmethod
 
-from orbit_lite.codec import _known_extensions, generated
+from orbit_lite.codec import generated
+from orbit_lite.codec._json import extensions
 from orbit_lite.codec._json.dicts import read_plain, write_plain
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.plan import CLASSES, converted, raw_state
@@ -58,7 +59,7 @@ def class_named(full_name: str, *, nullable: bool) -> type[Any] | None:
 
 def full_name_of(cls: type) -> str:
     """Return the name of a message class in its .proto file. Raises TypeError if the class does not know it."""
-    if name := _known_extensions.full_name_of(cls):
+    if name := extensions.full_name_of(cls):
         return name
     raise TypeError(f"{cls.__name__} does not know its name in the .proto file: make it with `orbit-lite generate`")
 
