@@ -5,7 +5,7 @@ asyncio has no hook for that, so this module wraps the `close` method of each lo
 
 The wrapper runs the loop once more, which another library's loop may refuse, as trio-asyncio's does. So such a loop
 also cleans up at the end of its `shutdown_asyncgens`, which follows the end of its tasks. If a loop closes without any
-cleanup, a client drops the remains at its next call: see `rpc.client._loop_claim`.
+cleanup, a client drops the remains at its next call: see `LoopClaim`.
 
 A client outlives its loops. So each of its tasks, and each wait that it keeps a record of, goes through
 `cancel_before_close`, and leaves the client as if it had never begun when it is cancelled.
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
@@ -23,9 +24,10 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._runtime.futures import settle
-from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.internals import NEST_ATTRIBUTE, THREAD_ID, running_loop
 from orbit_lite._runtime.nesting import is_known
 from orbit_lite.background import create_task, in_forked_child
+from orbit_lite.errors import ConfigurationError
 
 _Owner = TypeVar("_Owner")
 _Future = TypeVar("_Future", bound=asyncio.Future[Any])
@@ -77,6 +79,77 @@ class News:
     def wake(self) -> None:
         """Wake the tasks that wait now."""
         settle(list(self._waiters), None)
+
+
+class LoopClaim:
+    """Lets one event loop at a time use the connections to a server.
+
+    A connection or a task works only in the loop that made it. So a loop keeps its claim while it has any of those, and
+    calls from other loops are refused meanwhile. A loop that is closed has no claim.
+
+    Args:
+        peer: the server's name in errors.
+
+    Attributes:
+        loop: the loop that took the claim last.
+        holders: the connections and tasks that keep the claim. Only their own loop adds and removes them.
+    """
+
+    def __init__(self, peer: str) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._peer = peer
+        self._reset()
+        reset_after_fork[self] = LoopClaim._reset
+
+    def _reset(self) -> None:
+        self.holders: set[object] = set()
+        self._lock = threading.Lock()
+
+    @property
+    def has_remains(self) -> bool:
+        """Whether the loop was closed without ending its connections and tasks."""
+        return bool(self.holders) and self.loop is not None and self.loop.is_closed()
+
+    def is_here(self) -> bool:
+        """Return whether the running loop took the claim last. Each call asks this, so it avoids a system call."""
+        loop = self.loop
+        if getattr(loop, THREAD_ID, None) == threading.get_ident() and not hasattr(loop, NEST_ATTRIBUTE):
+            return True
+        return loop is asyncio.get_running_loop()
+
+    def check(self) -> None:
+        """Raise ConfigurationError if another open loop has the claim."""
+        if self.holders and not self.is_here() and not self.has_remains:
+            raise ConfigurationError(
+                "this client is in use in another event loop, which is still open. A channel or a pool serves one "
+                "loop at a time: close that loop first, or give each loop its own client. "
+                "Threads can share a BlockingChannel",
+                peer=self._peer,
+            )
+
+    def take(self) -> bool:
+        """Claim the connections for the running loop, at least until its next turn. Raises ConfigurationError.
+
+        Returns:
+            Whether the previous loop was closed without ending its connections and tasks. The caller must drop those.
+        """
+        if self.holders and self.is_here():
+            return False
+        loop = asyncio.get_running_loop()
+        this_turn = object()
+        with self._lock:
+            self.check()
+            has_remains = self.has_remains
+            self.loop = loop
+            self.holders = {this_turn}
+        loop.call_soon(self.holders.discard, this_turn)
+        return has_remains
+
+    def keep_during(self, task: asyncio.Task[Any]) -> None:
+        """Keep the claim for a task's loop until the task has ended."""
+        self.loop = task.get_loop()
+        self.holders.add(task)
+        task.add_done_callback(self.holders.discard)
 
 
 def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook:

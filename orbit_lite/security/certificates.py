@@ -1,8 +1,13 @@
-"""The values that signing works with: the subject of a certificate, and a key with its certificate."""
+"""What a certificate says: its subject and key for signing, and its names for verifying."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
+
+from orbit_lite._text import ip_of
 
 __all__ = ["Pair", "Subject"]
 
@@ -34,3 +39,28 @@ class Subject:
     uri: str = ""
     hosts: tuple[str, ...] = ()
     serves: bool = False
+
+
+#: A wildcard stands for one whole label, the first, and at least two labels follow it.
+_WILDCARD_LABEL = re.compile(r"^[a-z0-9-]+(?=(\.[a-z0-9-]+){2,}\Z)")
+
+
+def is_for_host(certificate: Mapping[str, Any], host: str) -> bool:
+    """Return whether a result of `getpeercert` is valid for a host name or an IP address.
+
+    OpenSSL checks that during a handshake, but must be told so before it has seen the certificate. A client that
+    accepts nodes at any address cannot know in time. The rules here are those that Python gives OpenSSL.
+    """
+    alternatives = certificate.get("subjectAltName", ())
+    address = ip_of(host)
+    if address is not None:
+        return any(kind == "IP Address" and ip_of(name.strip()) == address for kind, name in alternatives)
+    names = [name for kind, name in alternatives if kind == "DNS"] or common_names(certificate)
+    exact = host.encode("idna").decode("ascii").lower()
+    wildcard = _WILDCARD_LABEL.sub("*", exact)
+    return any(name.isascii() and name.lower() in (exact, wildcard) for name in names)
+
+
+def common_names(certificate: Mapping[str, Any]) -> list[str]:
+    """Return the common names in the subject of a result of `getpeercert`."""
+    return [value for part in certificate.get("subject", ()) for key, value in part if key == "commonName"]

@@ -28,9 +28,9 @@ from orbit_lite._system.tls import add_missing_roots
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, _KnowsClients, _ServerCertificate, restrict_to_http2
-from orbit_lite.security._host_names import common_names, is_for_host
 from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.authority import _RESTORED
+from orbit_lite.security.certificates import common_names, is_for_host
 from orbit_lite.security.cluster_file import check_pem
 
 __all__ = ["ClusterCredentials", "CredentialFiles", "expiry"]

@@ -17,7 +17,6 @@ from typing import NamedTuple
 
 from orbit_lite._runtime.finalizers import collect_while_stuck
 from orbit_lite._runtime.futures import settle
-from orbit_lite._runtime.internals import running_loop
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
@@ -182,7 +181,7 @@ class PoolEndpoint:
 
     def acquire_at_once(self, now: float) -> Slot | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
-        if self._is_closed or self._line or self.dialer.claim.loop is not running_loop():
+        if self._is_closed or self._line or not self.dialer.claim.is_here():
             return None
         assignment = self.assignment
         slot = assignment.take(now)

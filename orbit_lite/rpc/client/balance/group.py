@@ -17,10 +17,9 @@ from math import inf
 from time import monotonic
 from typing import Any
 
-from orbit_lite._runtime.loop_hooks import News, cancel_before_close
+from orbit_lite._runtime.loop_hooks import LoopClaim, News, cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
-from orbit_lite.rpc.client._loop_claim import LoopClaim
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
@@ -92,7 +91,7 @@ class EndpointGroup:
         The endpoint may not be connected yet, so check its `is_ready`. If that is False, or if the result is None, pass
         the result to the method `wait`, which waits for a ready endpoint.
         """
-        if self._claim.loop is not asyncio.get_running_loop():
+        if not self._claim.is_here():
             self._claim_loop()
         while self._unstarted:
             self._follow(self._unstarted.pop())
