@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, timedelta
 from typing import Any
 
@@ -63,7 +63,7 @@ class Messages:
         self._strategies: dict[tuple[type, int], SearchStrategy[Any]] = {}
         # Cached, so that an import during a test does not change what Hypothesis replays.
         self._extensions_of = functools.cache(_extensions_of)
-        self._reached_from = functools.cache(self._find_reached)
+        self._reached_from: Callable[[Any], set[Any]] = functools.cache(self._find_reached)
 
     def of(self, cls: Any, depth: int = _RECURSIONS) -> SearchStrategy[Any]:
         if (cls, depth) not in self._strategies:

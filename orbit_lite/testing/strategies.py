@@ -409,7 +409,7 @@ def protos(cls: type[_M], *, unknown_fields: bool = False) -> SearchStrategy[_M]
     Args:
         unknown_fields: whether to add fields that the class lacks, as a peer with a newer schema does.
     """
-    return _protos(cls, unknown_fields, sum(map(len, IMPORTED.values())))  # type: ignore[arg-type]  # a class is hashable
+    return _protos(cls, unknown_fields, sum(map(len, IMPORTED.values())))
 
 
 @functools.cache

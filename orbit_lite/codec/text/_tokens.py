@@ -73,7 +73,7 @@ class Tokens:
         if not self.is_string:
             raise self.unexpected("a string in quotation marks")
         content = bytearray()
-        while self.is_string:
+        while self.current in _UNESCAPED:
             position = self.start + 1
             while not self._text.startswith(self.current, position):
                 piece = self._match(_UNESCAPED[self.current], position) or self._match(_ESCAPE, position)
