@@ -24,6 +24,8 @@ class SystemMethods:
     starting: tuple[str, ...] = ()
     #: The suffixes of the methods that stop accepted work.
     stopping: tuple[str, ...] = ()
+    #: The actor types that have only system methods, and run none of the user's code.
+    built_in_types: frozenset[str] = frozenset()
 
     def only_waits(self, method: str) -> bool:
         """Return whether the method with this name only waits for the end of saved work, such as a workflow run."""

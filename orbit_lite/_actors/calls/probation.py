@@ -32,7 +32,6 @@ from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.idempotency import is_from_key
 from orbit_lite._actors.mailbox import MailboxState
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._runtime.futures import Batched
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
@@ -143,6 +142,11 @@ class Probation:
         """
         return self._incarnations, [*self._guilty[-_KEPT:], *list(self._running.values())]
 
+    def _make_folder(self) -> None:
+        if self._path is not None:
+            with suppress(OSError):  # without the file, nobody can tell
+                self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+
     def _write(self) -> None:
         """Write `evidence` to the file, for the next incarnation.
 
@@ -197,7 +201,7 @@ class Probation:
         """
         if cell.shared.hooks.system_methods.only_waits(call.method):  # through any number of failures
             return False
-        if call.reference.addressable_type == QUEUE_TYPE:  # it runs none of the user's code
+        if call.reference.addressable_type in cell.shared.hooks.system_methods.built_in_types:
             return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
             return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since
@@ -249,6 +253,7 @@ class Probation:
             elif "life" in last and (reason := await self._objection(call, last, last_id, incarnations)):
                 await self._take(record, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
+                self._make_folder()
                 self._write()  # so that the next incarnation knows this one
                 content = {"node": str(self._node_id), "life": self._incarnation}
                 if await self._take(record, content | {"behind": ""} if is_behind else content):

@@ -9,13 +9,18 @@ from typing import Any, TypeAlias
 
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.system_methods import SystemMethods
 from orbit_lite.model import AddressableReference, JsonText
 from orbit_lite.model.messages import WORKFLOW
 
 #: How the lower layers of the actor system treat the methods that `workflow_calls` adds.
 SYSTEM_METHODS = SystemMethods(
-    driving=frozenset([WORKFLOW]), waiting=("$wait",), starting=("$start",), stopping=("$cancel", "$terminate")
+    driving=frozenset([WORKFLOW]),
+    waiting=("$wait",),
+    starting=("$start",),
+    stopping=("$cancel", "$terminate"),
+    built_in_types=frozenset([QUEUE_TYPE]),
 )
 
 #: A run, by its actor and id, or a call that may lead to runs on other nodes.

@@ -202,17 +202,15 @@ def remember_project(config: NodeConfig, project: str) -> None:
 def crash_file(config: NodeConfig, shard: int) -> Path | None:
     """Return the file in which a shard without a data folder tells its successor which calls were running in a crash.
 
-    Return None if the node has neither a name nor a port by which to recognise it, or if the user has no such place.
+    Return None if the node has neither a name nor a port by which to recognise it, or if the user has no home.
     """
     if config.node_id is None and not config.port:
         return None
     node = _hash(f"{config.cluster_id} {config.node_id} {socket.gethostname()} {config.bind} {config.port}")
     try:
-        folder = _place().with_name("attempts")
-        folder.mkdir(parents=True, exist_ok=True)
-    except (OSError, RuntimeError):
+        return _place().with_name("attempts") / f"{node}-{shard}"
+    except RuntimeError:
         return None
-    return folder / f"{node}-{shard}"
 
 
 def _remember_folder(config: NodeConfig, suffix: str) -> None:

@@ -165,9 +165,14 @@ async def test_a_queue_is_never_a_suspect(orbit_node, tmp_path):
     assert not (tmp_path / "attempts").exists()
 
 
-def test_a_node_without_a_data_folder_finds_its_own_file_again_and_starts_without_one(tmp_path, monkeypatch):
+def test_a_node_without_a_data_folder_finds_its_own_file_again():
     files = [crash_file(NodeConfig(port=port), shard) for port, shard in [(1, 0), (1, 0), (1, 1), (2, 0)]]
     assert (files[0], len(set(files))) == (files[1], 3)
-    (tmp_path / "file").touch()
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "file"))
-    assert crash_file(NodeConfig(port=1), 0) is None
+
+
+@virtual_time
+async def test_a_missing_folder_is_made_and_one_that_cannot_be_made_fails_no_call(orbit_node, tmp_path):
+    lives = Lives(orbit_node, tmp_path / "new" / "folder")
+    await lives.lose("kill")
+    lives._begin(lives._file / "below a file")
+    assert await lives.attempt() == "1"
