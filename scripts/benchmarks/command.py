@@ -49,6 +49,7 @@ from benchmarks.network.links import links
 from benchmarks.network.memory import memory
 from benchmarks.network.plain_http import plain_http
 from benchmarks.network.pythons import pythons
+from benchmarks.network.run_command import run_command
 from benchmarks.network.scaling import scaling
 from benchmarks.network.slow_streams import slow_streams, transport
 from benchmarks.network.startup import startup
@@ -115,6 +116,7 @@ SCENARIOS = {
     "join": join,
     "foreign": foreign,
     "balancing": balancing,
+    "run": run_command,
     "telemetry": telemetry,
     "tls": tls,
     "commands": commands,

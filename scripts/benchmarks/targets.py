@@ -274,6 +274,13 @@ def growth(kind: str) -> Callable[[Results], Spread | None]:
     return figure
 
 
+def _overhead_targets() -> Iterator[Target]:
+    yield Target("tiny unary to the command, against a Server", against("run", "orbit-lite run", "a bare Server"), 0.95)
+    metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
+    yield Target("tiny unary with metrics, against without", metrics, 0.97)
+    yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
+
+
 def targets(pypy: str) -> Iterator[Target]:
     unary = "unary"
     yield Target("tiny unary, 16 in flight, against grpc.aio", times(unary, "tiny, 16 in flight"), 8, 15)
@@ -328,9 +335,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from _workflow_targets()
     yield from _shard_targets()
     yield from chain(_balancing_targets(), _plain_http_targets(), _stream_targets(), _link_targets())
-    metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
-    yield Target("tiny unary with metrics, against without", metrics, 0.97)
-    yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
+    yield from _overhead_targets()
     yield from failover_targets()
     yield from operating_targets()
     tls, dials = times("tls", TLS_CALLS), times("tls", TLS_CONNECTIONS)
