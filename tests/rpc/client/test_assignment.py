@@ -309,6 +309,16 @@ def test_a_call_takes_no_connection_that_has_been_idle_for_too_long(how: str) ->
     assert slot.calls == 0
 
 
+def test_a_limit_that_the_peer_has_lowered_is_noticed_without_a_review() -> None:
+    pool = make()
+    line = open_one(pool, limit=5)
+    slot = pool.take(0.0)
+    assert pool.is_current(slot, 0.0)
+    line.stream_limit = 1
+    assert not pool.is_current(slot, 0.0)
+    wait(pool)
+
+
 def test_idle_connections_are_closed_and_busy_ones_kept() -> None:
     pool = make(most=2)
     idle, busy = open_one(pool), open_one(pool)
