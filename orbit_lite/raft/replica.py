@@ -20,7 +20,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import LogEntry
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.retention import Retention
-from orbit_lite.raft._pace import Pace
+from orbit_lite.raft.core._pace import Pace
 from orbit_lite.raft.core.errors import ProposalDropped, StoreCorrupt
 from orbit_lite.raft.core.messages import Ready, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore

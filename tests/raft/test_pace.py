@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite.raft import ProposalLost
-from orbit_lite.raft._pace import Pace
+from orbit_lite.raft.core._pace import Pace
 from tests.raft.test_consensus_faults import in_virtual_time
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from orbit_lite.raft import _pace, exchange, replica
-from orbit_lite.raft.core import _patience, _stalls
+from orbit_lite.raft import exchange, replica
+from orbit_lite.raft.core import _pace, _patience, _stalls
 from orbit_lite.testing.simulation import Action, Plan, explain, run_seed
 from orbit_lite.testing.simulation._majority import HARDSHIPS
 
