@@ -246,6 +246,7 @@ SHELLS = {
     "orbit_lite.directory.replicated.registration",
     "orbit_lite.directory.resolver",
     "orbit_lite.directory.watch",
+    "orbit_lite.raft._members.addresses",
     "orbit_lite.raft._members.first_release",
     "orbit_lite.raft.consensus",
     "orbit_lite.raft.driver",

@@ -93,6 +93,7 @@ UPWARD = {
     "_admin.Settings": "NodeConfig",
     "_values.MessageCodec": "ProtobufCodec",
     "directory.Host": "EtcdMembership",
+    "raft.AddressTable": "GrpcRaftTransport",
     "raft.AskingTransport": "GrpcRaftTransport",
     "raft.BoundTransport": "GrpcRaftTransport",
     "raft.KeepingStore": "SqliteLogStore",
