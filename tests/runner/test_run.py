@@ -319,7 +319,7 @@ def test_with_roots_both_ports_demand_a_certificate_and_only_health_works_withou
     for context in (trusting(authority), None):
         with pytest.raises(OrbitError):
             command.do("", ssl=context)
-    with pytest.raises((ssl.SSLError, ConnectionError)):
+    with pytest.raises((ssl.SSLError, ConnectionError, RuntimeError)):  # the last is how PyPy reports a reset
         command.http("/till.Till/Do", "x", trusting(authority))
 
 
