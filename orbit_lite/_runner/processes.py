@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -21,6 +22,7 @@ from orbit_lite._runner.settings import HttpSockets, Settings
 from orbit_lite._runtime.exits import exit_by, exit_now
 from orbit_lite._system.processes import START_METHOD
 from orbit_lite._system.signals import TERMINATE, handling, surviving_hang_up
+from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc.link.sockets import keep_from_children
 from orbit_lite.rpc.server._binding import listen
@@ -105,29 +107,37 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> Non
     configure_logging(settings.log_level, settings.log_format)
     with ExitStack() as sockets:
         with ExitStack() as probes:  # unlike `_bind`, `_listen` refuses a port that others are willing to share
-            _, http, ports = _listen(settings, probes)
-            if http is not None:
-                http = sockets.enter_context(http.dup())  # children do not inherit the original
-        reserved = sockets.enter_context(_bind(settings.bind, ports.grpc))
-        # A second command must be refused even before the workers listen.
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
-        metrics = []
-        if http is not None:
+            _, _, ports = _listen(settings, probes)
+        reserved = sockets.enter_context(_reserve(settings.bind, ports.grpc))
+        entries = [partial(_work, settings, None)] * workers
+        if ports.http is not None:
+            http = sockets.enter_context(_reserve(settings.bind, ports.http))
             metrics = [sockets.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(workers)]
-        entry = partial(_work, settings, http, metrics)
+            metrics_ports = tuple(sock.getsockname()[1] for sock in metrics)
+            # A worker gets no other worker's socket: when PyPy receives a socket, it makes all its copies blocking.
+            entries = [partial(_work, settings, HttpSockets(http, sock, metrics_ports)) for sock in metrics]
         grace = settings.drain_timeout + _CLEANUP
-        _StrictSupervisor(
-            entry, workers, reserved, grace, on_ready=partial(on_ready, ports), on_stop=sockets.close
-        ).run()
+        _StrictSupervisor(entries, reserved, grace, on_ready=partial(on_ready, ports), on_stop=sockets.close).run()
 
 
-def _work(
-    settings: Settings,
-    http: socket.socket | None,
-    metrics: Sequence[socket.socket],
-    worker: Worker,
-    control: _ConnectionBase[bytes, bytes],
-) -> None:
+def _reserve(host: str, port: int) -> socket.socket:
+    """Bind a port for the workers, so that a second command is refused even before they listen."""
+    reserved = _bind(host, port)
+    if BALANCES_PORTS:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+    return reserved
+
+
+def _listener_for(reserved: socket.socket) -> socket.socket:
+    """Return the socket on which a worker serves a reserved port: a socket of its own, where the system allows that."""
+    if not BALANCES_PORTS:
+        reserved.setblocking(False)  # other workers accept on it already
+        return reserved
+    with reserved:
+        return bound_socket(reserved.family, reserved.getsockname(), reuse_port=True)
+
+
+def _work(settings: Settings, http: HttpSockets | None, worker: Worker, control: _ConnectionBase[bytes, bytes]) -> None:
     """Serve in a worker. Send the supervisor one report: the names of the services, or why the start has failed."""
 
     def report(**fields: object) -> None:
@@ -137,12 +147,11 @@ def _work(
     async def main(worker: Worker) -> None:
         await serving.run(worker.stopping, lambda names: report(services=names))
 
-    sockets = None
+    worker.sock.setblocking(False)
     if http is not None:
-        metrics_ports = tuple(sock.getsockname()[1] for sock in metrics)
-        sockets = HttpSockets(keep_from_children(http), metrics[worker.index], metrics_ports)
+        http = replace(http, listener=keep_from_children(_listener_for(http.listener)))
     try:
-        serving = Serving(settings, worker.sock, sockets)
+        serving = Serving(settings, worker.sock, http)
         _run_main(main, settings.drain_timeout + _CLEANUP, worker, control)
     except OrbitError as error:
         report(error=error.message)
@@ -161,15 +170,14 @@ class _StrictSupervisor(_Supervisor):
 
     def __init__(
         self,
-        entry: _Entry,
-        workers: int,
+        entries: Sequence[_Entry],
         reserved: socket.socket,
         grace: float,
         *,
         on_ready: Callable[[list[str]], None],
         on_stop: Callable[[], None],
     ) -> None:
-        super().__init__(entry, workers, reserved, grace, multiprocessing.get_context(START_METHOD))
+        super().__init__(entries, reserved, grace, multiprocessing.get_context(START_METHOD))
         self._on_ready = on_ready
         self._on_stop = on_stop
         self._starting: set[_Place] = set()

@@ -27,10 +27,10 @@ class Settings:
 
 @dataclass(frozen=True)
 class HttpSockets:
-    """The listening sockets that `--http-port` needs.
+    """The sockets that `--http-port` needs.
 
     Attributes:
-        listener: the port itself, which all workers share.
+        listener: the port itself.
         metrics: this worker's port on loopback, at which the workers read its metrics. None without workers.
         metrics_ports: those ports of all workers, in the workers' order.
     """

@@ -19,7 +19,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from multiprocessing.connection import wait
@@ -131,7 +131,7 @@ def run_workers(
         if on_bound is not None:
             on_bound(bound)
         context = multiprocessing.get_context(start_method or START_METHOD)
-        _Supervisor(partial(_run_main, main, grace), workers, reserved, grace, context).run()
+        _Supervisor([partial(_run_main, main, grace)] * workers, reserved, grace, context).run()
 
 
 def _bind(host: str | None, port: int) -> socket.socket:
@@ -185,14 +185,12 @@ class _Place:
 
 
 class _Supervisor:
-    def __init__(
-        self, entry: _Entry, workers: int, reserved: socket.socket, grace: float, context: BaseContext
-    ) -> None:
-        self._entry = entry
+    def __init__(self, entries: Sequence[_Entry], reserved: socket.socket, grace: float, context: BaseContext) -> None:
+        self._entries = entries  # one for each worker
         self._reserved = reserved
         self._grace = grace
         self._context = context
-        self._places = [_Place(index) for index in range(workers)]
+        self._places = [_Place(index) for index in range(len(entries))]
         self._stop: str | None = None  # why the workers must stop
         self._wake, self._waker = multiprocessing.Pipe(duplex=False)
 
@@ -252,7 +250,7 @@ class _Supervisor:
         try:
             process = self._context.Process(  # type: ignore[attr-defined]  # only BaseContext lacks it
                 target=_work,
-                args=(self._entry, place.index, sock, theirs),
+                args=(self._entries[place.index], place.index, sock, theirs),
                 kwargs={"copies": copies},
                 name=f"worker {place.index}",
                 daemon=False,
