@@ -40,6 +40,7 @@ from orbit_lite.raft import (
     StoreCorrupt,
     StoreFailed,
 )
+from orbit_lite.raft._members.addresses import AddressTable
 from orbit_lite.raft.machines import machines_in, version_name
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.security import SecurityRecord
@@ -212,7 +213,8 @@ class NodeConsensus(ReplicatedState):
         # A log of release f0ac31c lacks the addresses of its founders, so a member that joined needs its seeds, too.
         addresses = founders if self.store.is_empty else config.seed_nodes
         self.transport = GrpcRaftTransport(node_id, addresses, config.transport.connect_timeout, pool=self._node.pool)
-        self.transport._given.clear()  # seeds are only first contacts: a node that moves tells the leader itself
+        seeds: AddressTable = self.transport
+        seeds._given.clear()  # seeds are only first contacts: a node that moves tells the leader itself
         contacts = (*config.join, *config.seed_nodes.values())
         self.joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
         self._joins = JoinHandler(self.consensus, self.transport)
