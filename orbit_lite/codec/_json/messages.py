@@ -183,8 +183,8 @@ class Reader:
         given: dict[str, str] = {}  # field or oneof → the name in JSON that set it
         known = self.names_of(cls)
         for name, item in value.items():
-            place = f"{path}.{shown(name)}"
             field = known.get(name)
+            place = f"{path}.{shown(name) if field is None else name}"
             if field is None:
                 extension = known_extensions(cls).get(name) if str(name).startswith("[") else None
                 if extension is None and not self._ignore_unknown:

@@ -10,7 +10,7 @@ import betterproto
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_lite.codec.json import from_json, to_json
+from orbit_lite.codec._json.messages import Reader, Writer, known_class
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.rpc.wire.serialization import Coded
 
@@ -18,26 +18,27 @@ from orbit_lite.rpc.wire.serialization import Coded
 _NO_OBJECTS = {
     f"google/protobuf/{name}.proto" for name in ("duration", "field_mask", "struct", "timestamp", "wrappers")
 }
+_writer = Writer(False, known_class, extensions=True)
 _dump = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
 
 
 def as_json(cls: type) -> Coded | None:
     """Return the JSON codec for a message class of betterproto or google.protobuf, and None for other classes."""
     if issubclass(cls, betterproto.Message):
-        return Coded(_write, _read, (cls,))
+        return Coded(_write, _read, (cls, Reader(ignore_unknown=True)))  # a reader remembers the names of fields
     if any(base.__module__ == "google.protobuf.message" for base in cls.__mro__):
         return Coded(_write_google, _read_google, (cls, import_module("google.protobuf.json_format")))
     return None
 
 
-def _write(message: Any, cls: type) -> bytes:
+def _write(message: Any, cls: type, _: Reader) -> bytes:
     _check_class(message, cls)
-    return _dump(to_json(message)).encode()
+    return _dump(_writer.write(message)).encode()
 
 
-def _read(data: bytes, cls: type[betterproto.Message]) -> object:
+def _read(data: bytes, cls: type, reader: Reader) -> object:
     try:
-        return from_json(cls, json.loads(data), ignore_unknown=True)
+        return reader.read(cls, json.loads(data))
     except OrbitError as error:
         raise _invalid(cls, error.message) from None
     except (ValueError, RecursionError) as error:

@@ -208,14 +208,16 @@ async def test_a_channel_serves_one_event_loop_after_the_other_but_not_two_at_on
 
 
 FORK = f"""
-import os, sys
-from orbit_lite.rpc import BlockingChannel
-with BlockingChannel.from_url(sys.argv[1]) as channel:
-    channel.unary_unary({CALL!r})(b"")
-    child = os.fork()
-    if child:
-        assert os.wait()[1] == 0
-    channel.unary_unary({CALL!r})(b"")
+import asyncio, os, sys
+from orbit_lite.rpc import Channel
+channel = Channel.from_url(sys.argv[1])
+with asyncio.Runner() as runner:
+    runner.run(channel.unary_unary({CALL!r}, b"", bytes))
+    if not os.fork():
+        asyncio.run(channel.unary_unary({CALL!r}, b"", bytes))
+        os._exit(0)
+    assert os.wait()[1] == 0
+    runner.run(channel.unary_unary({CALL!r}, b"", bytes))
 """
 
 
