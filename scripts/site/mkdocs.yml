@@ -113,6 +113,7 @@ nav:
   - Reference:
       - Glossary: glossary.md
       - gRPC: reference/grpc.md
+      - Plain HTTP: reference/plain-http.md
       - Differences from grpcio: reference/grpcio.md
       - Generated messages: reference/messages.md
       - Converters: reference/converters.md
