@@ -2,7 +2,7 @@
 
     python scripts/launch.py demo ARGUMENTS   runs `orbit-lite demo`; --help lists its arguments
     python scripts/launch.py test ARGUMENTS   runs nox: --list, -s lint, -s tests-3.12 -- tests/rpc
-    python scripts/launch.py example          only makes the environment of scripts/example
+    python scripts/launch.py example NAME     only makes the environment of scripts/example
 
 scripts/demo and scripts/test find a Python for this file, and so do demo.cmd and test.cmd on Windows. It installs with
 uv if PATH has it, and else with pip. It uses only the standard library, and an older Python can read it and says so.
@@ -124,7 +124,8 @@ def main() -> None:
     elif name == "test":
         test(arguments)
     elif name == "example":
-        prepare(ROOT / ".venv-example", ["--editable", ".", *EXAMPLE_LIBRARIES])
+        package = ".[generate]" if arguments == ["fractal"] else "."
+        prepare(ROOT / ".venv-example", ["--editable", package, *EXAMPLE_LIBRARIES])
     else:
         sys.exit(__doc__)
 

@@ -48,6 +48,7 @@ nav:
       - Programs written for grpcio: grpc/grpcio.md
       - Load balancing and overload: grpc/balancing.md
       - Behind a proxy: grpc/proxy.md
+      - Browsers, curl and HTTP/1.1: grpc/web.md
       - Work with Orbit-RS: grpc/orbit-rs.md
       - Serve Orbit-RS's actor stream: grpc/connection-service.md
       - Run three Raft nodes: grpc/three-raft-nodes.md

@@ -1,7 +1,8 @@
 """Somebody who follows a page of the documentation, on a machine that stands for several.
 
-Each page has a folder of its own. Ports 50051 to 50059 become free ones, and the machines 10.0.0.1, 10.0.0.2 … become
-addresses of this one. A token such as `ORB1-<digest>-<secret>` becomes the last one that a node has printed.
+Each page has a folder of its own. Ports 8000 and 50051 to 50059 become free ones, and the machines 10.0.0.1,
+10.0.0.2 … become addresses of this one.
+A token such as `ORB1-<digest>-<secret>` becomes the last one that a node has printed.
 """
 
 from __future__ import annotations
@@ -48,6 +49,7 @@ CLUSTER = (
 )
 
 _DATABASE = "postgresql://orbit@db/shop"
+_PORT = re.compile(r"\b5005[1-9]\b|(?<=--port )8000\b|(?<=localhost:)8000\b")
 _TOKEN = re.compile(r"ORB\d-[\w<>]+-[\w<>]+")
 #: A client may warn at any moment about a node that the reader has stopped.
 _NODE_IS_AWAY = re.compile(r"WARNING orbit_lite\.(rpc: cannot connect|node\.client: ).*\n")
@@ -117,7 +119,7 @@ class Reader:
         text = re.sub(r"--seeds \d+", "--seeds 2", text)  # of `sim`
         if shutil.which("opentelemetry-instrument") is None:
             text = text.replace("opentelemetry-instrument ", "")  # starts the program behind it
-        text = re.sub(r"\b5005[1-9]\b", lambda match: str(self._ports[match[0]]), text)
+        text = _PORT.sub(lambda match: str(self._ports[match[0]]), text)
         text = re.sub(r"\b10\.0\.0\.(\d+)\b", lambda match: f"127.0.0.{int(match[1]) + 1}", text)
         if self._etcd is not None:
             text = text.replace("localhost:2379", self._etcd.url.removeprefix("etcd://"))
@@ -251,6 +253,9 @@ class Reader:
 
     def _start(self, place: str, command: str, real: str, shown: str | None) -> None:
         """Start what goes on, and wait for what is shown of it, or for its first line."""
+        if real.startswith("uvicorn "):
+            real += " 2>&1"
+            shown = shown or "…Uvicorn running on"
         program = self._running[command] = Program(real)
         has_come = program.read_until("." if shown is None else pattern(shown.removesuffix("^C")))
         assert has_come, f"{place}\n{program.output}\n{Path('errors.log').read_text(encoding='utf-8')}"
@@ -313,6 +318,11 @@ def _pip(words: Sequence[str]) -> list[str]:
     return ["true"]
 
 
+def _npm(words: Sequence[str]) -> list[str]:
+    """Install empty packages. tests/interop/web follows the same page with the real ones."""
+    return ["mkdir", "-p", *(f"node_modules/{name}" for name in words[2:])]
+
+
 def _grpcurl(words: Sequence[str]) -> list[str]:
     """Run grpcurl if it is installed, else make the same call."""
     if program := shutil.which("grpcurl"):
@@ -355,6 +365,8 @@ def _elsewhere(words: Sequence[str]) -> list[str]:
 
 STAND_INS: dict[str, Callable[[Sequence[str]], list[str]]] = {
     "pip": _pip,
+    "npm": _npm,
+    "npx": lambda words: ["true"],
     "grpcurl": _grpcurl,
     "./scripts/demo": _demo,
     "./scripts/test": _checks,

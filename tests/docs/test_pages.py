@@ -69,6 +69,8 @@ NEEDS = {
     "--actors members:setup": "django",
     "--actors member_node": "django",
     "from fastapi": "fastapi",
+    "uvicorn webshop": "fastapi",
+    "localhost:8000/rpc": "fastapi",
     "from flask": "flask",
     "from pydantic": "pydantic",
     "from sqlalchemy": "sqlalchemy",
@@ -234,9 +236,8 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
         if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
             blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
         for number, (language, name, code) in enumerate(blocks):
-            if language == "python" and not re.search(
-                "(hello|shop|feed|users|visits)_proto", code
-            ):  # these are generated
+            needs_generated = re.search("(hello|shop|feed|users|visits)_proto|from service import Shop", code)
+            if language == "python" and not needs_generated:
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
