@@ -52,7 +52,7 @@ LIBRARY_FOLDERS = sorted(path.parent.name for path in LIBRARIES.glob("*/requirem
 #: The release of grpcio that is their oracle.
 GRPCIO = "1.86.1"
 #: The programs that build peers in other languages.
-TOOLCHAINS = {"cargo": "tonic", "go": "grpc-go", "mvn": "grpc-java"}
+TOOLCHAINS = {"cargo": "tonic", "go": "grpc-go or connectrpc/conformance", "mvn": "grpc-java"}
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 nox.needs_version = ">=2026.10"
@@ -110,7 +110,7 @@ def tests(session: nox.Session) -> None:
 def short(session: nox.Session) -> None:
     """Run the cheap tests that `tests` leaves out, also with servers, and the expensive tests marked `gate`."""
     session.install(".[testing,generate]", *groups("test", "peers", "types", "releases"))
-    install_grpc_js(session)
+    install_from_npm(session, "js", "grpc-js")
     run_in_workers(session, "-m", f"({GATE}) and not (({QUICK}) and not ({OWN}))", *session.posargs)
 
 
@@ -118,7 +118,7 @@ def short(session: nox.Session) -> None:
 def exhaustive(session: nox.Session) -> None:
     """Run the expensive tests: all variants, all pages, real kills and browsers."""
     session.install(".[testing,generate]", *groups("test", "peers", "types", "django-users"))
-    install_grpc_js(session)
+    install_from_npm(session, "js", "grpc-js")
     run_in_workers(session, "-m", f"not ({GATE}) and not ({OWN})", *session.posargs)
 
 
@@ -439,23 +439,25 @@ def docs(session: nox.Session) -> None:
 
 @nox.session
 def interop(session: nox.Session) -> None:
-    """Run the tests with other implementations: grpcio, grpc-js, tonic, grpc-go and grpc-java."""
+    """Run the tests with other implementations: gRPC in five languages, browsers, and connectrpc/conformance."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    install_grpc_js(session)
+    install_from_npm(session, "js", "grpc-js")
+    install_from_npm(session, "web", "web-peers")
     for program, peer in TOOLCHAINS.items():
         if shutil.which(program) is None:
             session.warn(f"{program} is not installed: no {peer}")
     session.run("pytest", "-m", "interop or toolchain", *session.posargs)
 
 
-def install_grpc_js(session: nox.Session) -> None:
+def install_from_npm(session: nox.Session, folder: str, peer: str) -> None:
+    """Install the packages that tests/interop/FOLDER lists into .cache/PEER, where its tests look for them."""
     if shutil.which("npm") is None:
-        session.warn("npm is not installed: no grpc-js")
+        session.warn(f"npm is not installed: no {peer}")
     else:
-        modules = ROOT / ".cache" / "grpc-js"  # where tests/interop/js/peer.py looks for them
+        modules = ROOT / ".cache" / peer
         modules.mkdir(parents=True, exist_ok=True)
         for name in ("package.json", "package-lock.json"):
-            shutil.copy(ROOT / "tests" / "interop" / "js" / name, modules)
+            shutil.copy(ROOT / "tests" / "interop" / folder / name, modules)
         options = ("--ignore-scripts", "--no-audit", "--no-fund")
         session.run("npm", "ci", "--prefix", str(modules), *options, external=True, silent=True)
 

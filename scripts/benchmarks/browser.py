@@ -1,4 +1,4 @@
-"""A headless Chromium for tests and benchmarks of the admin page, driven over a pipe.
+"""A headless Chromium for tests and benchmarks, driven over a pipe.
 
 https://chromedevtools.github.io/devtools-protocol/ describes the commands.
 """
@@ -22,8 +22,6 @@ __all__ = ["CHROMIUM", "Browser"]
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome") or shutil.which("chromium-browser")
 
-_PATIENCE = 20.0  # seconds
-
 #: Chromium reads commands from descriptor 3, and answers to 4. A shell arranges that: `preexec_fn` would need a real
 #: fork, whose child may die in the handlers of libraries with threads, such as grpcio.
 _CONNECT = 'exec "$@" 3<&0 4>&1 </dev/null >&2'
@@ -33,6 +31,7 @@ _OPTIONS = (
     "--no-sandbox",  # tests run as root in containers
     "--no-first-run",
     "--disable-gpu",
+    "--disable-quic",
     "--disable-dev-shm-usage",
     "--disable-background-networking",
     "--disable-component-update",
@@ -44,7 +43,8 @@ _OPTIONS = (
 class Browser:
     """One window. problems: what its console and its security policy complained about."""
 
-    def __init__(self, width: int = 1200, height: int = 900) -> None:
+    def __init__(self, width: int = 1200, height: int = 900, *, patience: float = 20.0) -> None:
+        self._patience = patience  # seconds to wait for an answer
         self.problems: list[str] = []
         self._size = width, height
         self._numbers = itertools.count(1)
@@ -88,7 +88,7 @@ class Browser:
 
     def _read(self) -> dict[str, Any]:
         while b"\0" not in self._received:
-            assert select.select([self._from], [], [], _PATIENCE)[0], "the browser does not answer"
+            assert select.select([self._from], [], [], self._patience)[0], "the browser does not answer"
             piece = os.read(self._from, 1 << 20)
             assert piece, f"the browser has ended: {self._log.read_text(errors='replace')[-2000:]}"
             self._received += piece

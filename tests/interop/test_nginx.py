@@ -4,12 +4,14 @@ nginx ends a connection after some calls, and ignores the streams that came late
 """
 
 import asyncio
+import os
 import re
 import shutil
 import socket
 import ssl
 import subprocess
 import sys
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -60,26 +62,30 @@ def with_ports(text, of_nginx, of_server):
     return re.sub("5005[12]", lambda port: str(of_nginx if port[0] == "50051" else of_server), text)
 
 
-@pytest.fixture
-def nginx(tmp_path):
-    processes = []
-
-    def start(site, port):
-        """Start nginx in front of the server at `port`, and return its own port."""
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            listener.setblocking(False)
-            own_port = listener.getsockname()[1]
-            (tmp_path / "nginx.conf").write_text(CONFIG, encoding="utf-8")
-            (tmp_path / "site.conf").write_text(with_ports(site, own_port, port), encoding="utf-8")
-            command = [NGINX, "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr"]
-            inherited = {"NGINX": f"{listener.fileno()};"}  # so the port listens before nginx has started
-            processes.append(subprocess.Popen(command, env=inherited, pass_fds=[listener.fileno()]))
-        return own_port
-
-    yield start
-    for process in processes:
+@contextmanager
+def running_nginx(folder, site, port):
+    """Run nginx in front of the server at `port`, and yield its own port."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        own_port = listener.getsockname()[1]
+        (folder / "nginx.conf").write_text(CONFIG, encoding="utf-8")
+        (folder / "site.conf").write_text(with_ports(site, own_port, port), encoding="utf-8")
+        command = [NGINX, "-p", folder, "-c", "nginx.conf", "-e", "stderr"]
+        if os.geteuid() == 0:  # else its workers run as nobody, and cannot buffer a large body in the folder
+            command += ["-g", "user root;"]
+        inherited = {"NGINX": f"{listener.fileno()};"}  # so the port listens before nginx has started
+        process = subprocess.Popen(command, env=inherited, pass_fds=[listener.fileno()])
+    try:
+        yield own_port
+    finally:
         process.terminate()
         process.wait()
+
+
+@pytest.fixture
+def nginx(tmp_path):
+    with ExitStack() as stack:
+        yield lambda site, port: stack.enter_context(running_nginx(tmp_path, site, port))
 
 
 @pytest.mark.parametrize(

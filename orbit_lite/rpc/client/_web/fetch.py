@@ -52,6 +52,9 @@ class Fetch:
         failure = "the server cannot be reached, or does not allow this page's origin (CORS)"
         try:
             response = await self._fetch(head, body)
+            if response.type == "opaqueredirect":  # a browser hides its status and its target
+                flow.on_failure("the server answered with a redirect, which calls do not follow")
+                return
             failure = "the response broke off"
             flow.on_head(response.status, tuple([(name, value) for name, value in response.headers.entries()]))
             if response.body:

@@ -1,0 +1,64 @@
+"""Real peers for calls over plain HTTP: Chromium with the packages of package.json, and web servers."""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from benchmarks.browser import CHROMIUM, Browser
+from tests import needs
+
+pytestmark = [pytest.mark.interop, pytest.mark.toolchain, pytest.mark.timeout(600), needs.shell]
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[2]
+EXAMPLE = ROOT / "docs/examples/fractal"
+#: Each server's options, given the descriptor of a socket that listens.
+SERVERS = {"uvicorn": "--fd {} --log-level warning", "hypercorn": "--bind fd://{} --workers 0 --log-level warning"}
+
+
+@pytest.fixture(scope="session")
+def node_modules():
+    modules = ROOT / ".cache/web-peers/node_modules"
+    if shutil.which("node") is None or not modules.is_dir():
+        pytest.skip("the browser's clients are not installed: `nox -s interop` brings them by npm")
+    return modules
+
+
+@pytest.fixture(scope="module")
+def browser():
+    if CHROMIUM is None:
+        pytest.skip("no Chromium is installed")
+    with Browser(patience=180) as window:  # Pyodide takes long to start on a busy machine
+        yield window
+
+
+def run_python(folder, *arguments):
+    subprocess.run([sys.executable, *arguments], cwd=folder, check=True)
+
+
+def generate_and_pack(folder, proto, archive):
+    """Generate the classes of a .proto file, and pack them with the network layer for Pyodide."""
+    package = f"{proto.stem}_proto"
+    run_python(folder, "-m", "orbit_lite", "generate", "-I", proto.parent, "-o", package, proto)
+    run_python(folder, EXAMPLE / "pack.py", archive, package)
+
+
+@contextmanager
+def serving(server, application, folder, **variables):
+    """Run an ASGI server, and yield its port, which listens at once."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+        port = listener.getsockname()[1]
+        command = [sys.executable, "-m", server, application, *SERVERS[server].format(listener.fileno()).split()]
+        process = subprocess.Popen(command, cwd=folder, env=os.environ | variables, pass_fds=[listener.fileno()])
+    try:
+        yield port
+    finally:
+        process.kill()
+        process.wait()

@@ -1,0 +1,90 @@
+"""The guide "Browsers, curl and HTTP/1.1" and its example, with the steps that tests/docs leaves out."""
+
+import json
+import re
+import runpy
+import shlex
+import shutil
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from tests.docs.conftest import STAND_INS, reader  # noqa: F401  (a fixture)
+from tests.docs.test_pages import follow
+from tests.interop.web.conftest import EXAMPLE, HERE, ROOT, generate_and_pack, serving
+
+httpx = pytest.importorskip("httpx")
+
+HOSTS = ROOT / "docs/grpc/hosts.md"
+TEA = {"name": "tea", "cents": 450}
+
+
+def pip(words):
+    """Take the packages for Pyodide from this environment. They must be those that the page on hosts lists."""
+    if "--target" in words:
+        packing = runpy.run_path(EXAMPLE / "pack.py")
+        listed = shlex.split(re.search(r"pip install --no-deps \. (.*)", HOSTS.read_text(encoding="utf-8"))[1])
+        assert words[words.index("./orbit-lite") + 1 :] == listed
+        assert [Requirement(text).name for text in listed] == packing["DEPENDENCIES"]
+        packing["pack"](Path("installed.zip"), [])
+        shutil.unpack_archive("installed.zip", words[words.index("--target") + 1])
+    return ["true"]
+
+
+def npm(words):
+    """Check that the packages are installed already."""
+    assert set(words[2:]) <= json.loads((HERE / "package.json").read_text(encoding="utf-8"))["dependencies"].keys()
+    return ["true"]
+
+
+def get_tea(port, prefix, **headers):
+    url = f"http://127.0.0.1:{port}{prefix}/shop.Shop/Get"
+    return httpx.post(url, json={"name": "tea"}, headers=headers, timeout=120, trust_env=False).json()
+
+
+def test_the_guide_leads_from_a_proto_file_to_calls_from_chromium(
+    request, monkeypatch, tmp_path, browser, node_modules
+):
+    (tmp_path / "node_modules").symlink_to(node_modules)
+    monkeypatch.setenv("npm_config_offline", "true")
+    monkeypatch.setitem(STAND_INS, "pip", pip)
+    monkeypatch.setitem(STAND_INS, "npm", npm)
+    monkeypatch.delitem(STAND_INS, "npx")
+    follow(ROOT / "docs/grpc/web.md", request.getfixturevalue("reader"), request)
+
+    with serving("uvicorn", "webshop:app", tmp_path) as port:
+        for page in ("javascript", "python"):
+            browser.open(f"http://127.0.0.1:{port}/{page}.html")
+            browser.wait("document.body.textContent.includes('teapot')")
+            assert browser.run("document.body.textContent") == "tea costs 450 cents. teapot costs 2900 cents. "
+
+    settings = "SECRET_KEY = 'x'\nDEBUG = True\nROOT_URLCONF = __name__\nurlpatterns = []\n"
+    (tmp_path / "mysite/settings.py").write_text(settings, encoding="utf-8")
+    with serving("uvicorn", "mysite.asgi:application", tmp_path) as port:
+        assert get_tea(port, "/rpc") == TEA
+        assert "Django" in httpx.get(f"http://127.0.0.1:{port}/", timeout=120, trust_env=False).text
+
+    with serving("uvicorn", "guarded:app", tmp_path, SHOP_TOKEN="secret") as port:
+        assert get_tea(port, "")["code"] == "unauthenticated"
+        assert get_tea(port, "", authorization="Bearer secret") == TEA
+
+
+def test_the_example_paints_a_stream_and_cancels_it_on_a_click(tmp_path, browser, node_modules):
+    (tmp_path / "node_modules").symlink_to(node_modules)
+    generate_and_pack(tmp_path, EXAMPLE / "fractal.proto", "packed/packages.zip")
+    statuses = "[...document.querySelectorAll('#calls b')].map(status => status.className)"
+    last_row = "document.querySelector('canvas').getContext('2d').getImageData(0, 479, 720, 1).data"
+    browser.problems.clear()
+    browser.resize(390, 800)
+
+    with serving("uvicorn", "server:app", tmp_path, PYTHONPATH=str(EXAMPLE)) as port:
+        browser.open(f"http://127.0.0.1:{port}/")
+        # In one step, so that the stream cannot end before the click.
+        browser.wait(f"{statuses}.length == 2 && !document.querySelector('canvas').click()")
+        browser.wait(f"{statuses}.length == 3 && !{statuses}.includes('running')")
+
+    assert browser.run(statuses) == ["OK", "CANCELLED", "OK"]
+    assert browser.run(f"new Set({last_row}).size") > 10
+    assert browser.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
+    assert browser.problems == []
