@@ -384,6 +384,8 @@ class Writer:
         shown = {}
         for field in plan_of(type(message)).fields:
             value = state[field.name]
+            if value is UNSET and not self._defaults:
+                continue
             place = f"{path}.{field.json_name}"
             if is_sent(field, value):
                 shown[field.json_name] = self._field(field, value, place, depth)

@@ -80,6 +80,8 @@ def _shortest(value: float) -> float:
 
 def read_scalar(kind: str, value: Any) -> Any:
     """Return the scalar that a JSON value stands for; not for enums. Raises ValueError."""
+    if kind == "string" and type(value) is str and value.isascii():  # the usual text needs no further check
+        return value
     read: Callable[[Any], Any] = _READERS.get(kind, read_integer)
     try:
         result = read(value)

@@ -32,7 +32,11 @@ _HTTP_STATUS = 200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 
 _OF_TRANSPORT = frozenset({":status", "content-type", "content-encoding", "grpc-accept-encoding", "grpc-encoding"})
 _NO_METADATA = _OF_TRANSPORT | {"grpc-status", "grpc-message", DETAILS}
 _OF_GRPC_WEB = frozenset({"content-type", "x-grpc-web"})
-_OF_CONNECT = frozenset({"content-type", "connect-protocol-version", "connect-timeout-ms"})
+_OF_CONNECT = frozenset(
+    {"content-type", "connect-protocol-version", "connect-timeout-ms"}
+    | {"content-encoding", "connect-content-encoding", "grpc-encoding"}
+    | {"accept-encoding", "connect-accept-encoding", "grpc-accept-encoding"}
+)
 _OK_FRAME = trailers_frame(OK_TRAILERS)
 
 
@@ -61,8 +65,12 @@ class Form:
         self._max_size = max_size
 
     @classmethod
-    def request_fields(cls, fields: Headers) -> Headers:
-        """Return the request's headers as gRPC has them, except for the content type. Raises HttpRefusal."""
+    def request_fields(cls, fields: Headers, headers: dict[str, str]) -> Headers:
+        """Return the request's headers as gRPC has them, except for the content type. Raises HttpRefusal.
+
+        Args:
+            headers: the same as `fields`, by name.
+        """
         return _without(_OF_GRPC_WEB, fields)
 
     def feed(self, data: bytes, ends: bool) -> bytes:
@@ -116,20 +124,20 @@ class Connect(Form):
     """What the two forms of Connect share: the headers of a request."""
 
     @classmethod
-    def request_fields(cls, fields: Headers) -> Headers:
-        headers = dict(fields)
+    def request_fields(cls, fields: Headers, headers: dict[str, str]) -> Headers:
         if headers.get("connect-protocol-version", "1") != "1":
             raise HttpRefusal(400, "connect-protocol-version must be 1")
-        translated = [
-            ("grpc-encoding", headers.get(cls.encoding_header, IDENTITY)),
-            ("grpc-accept-encoding", headers.get(cls.accept_header, IDENTITY)),
-        ]
+        translated = []
+        if cls.encoding_header in headers:
+            translated.append(("grpc-encoding", headers[cls.encoding_header]))
+        if cls.accept_header in headers:
+            translated.append(("grpc-accept-encoding", headers[cls.accept_header]))
         timeout = headers.get("connect-timeout-ms")
         if timeout is not None:
             if not re.fullmatch("[0-9]{1,10}", timeout):
                 raise HttpRefusal(400, "connect-timeout-ms must have one to ten digits")
             translated.append(("grpc-timeout", encode_timeout(int(timeout) / 1000) if int(timeout) else "0m"))
-        return *translated, *_without(_OF_CONNECT | {cls.encoding_header, cls.accept_header}, fields)
+        return *translated, *_without(_OF_CONNECT, fields)
 
 
 class ConnectStream(Connect):

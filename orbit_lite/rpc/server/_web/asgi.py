@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple, cast
 
 from orbit_lite.errors import ConfigurationError, Status, quote
+from orbit_lite.fast import FAST
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link._budget import Backlog, Holder
@@ -150,7 +151,7 @@ class AsgiServer(Server):
             request = self._parse(scope, fields, size)
             if len(self._known) >= _KNOWN_REQUESTS:
                 self._known.clear()
-            if size <= _KNOWN_BYTES:
+            if FAST and size <= _KNOWN_BYTES:
                 self._known[key] = request
         return request
 
@@ -174,7 +175,12 @@ class AsgiServer(Server):
             self._json_routes[path] = self._in_json(route)
         native_type = CONTENT_TYPE if self._extensions is None else self._extensions.content_type
         block = HeaderBlock(
-            ((":method", "POST"), (":path", path), ("content-type", native_type), *form.request_fields(fields)),
+            (
+                (":method", "POST"),
+                (":path", path),
+                ("content-type", native_type),
+                *form.request_fields(fields, headers),
+            ),
             is_oversized=size > self._http2.max_header_list_size or len(fields) > self._http2.max_header_fields,
         )
         return _Request(block, form, content_type, headers, is_json)
@@ -246,8 +252,8 @@ def _method_path(scope: Mapping[str, Any]) -> str:
     whole: str = scope["path"]
     path = "/" + "/".join(whole.split("/")[-2:])
     root = scope.get("root_path", "").rstrip("/")
-    spelled = (scope.get("raw_path") or b"").partition(b"?")[0]
-    is_escaped = b"%" in b"".join(spelled.split(b"/")[-2:])
+    spelled = scope.get("raw_path") or b""
+    is_escaped = b"%" in spelled and b"%" in b"".join(spelled.partition(b"?")[0].split(b"/")[-2:])
     if is_escaped or whole not in (path, root + path):  # servers differ in whether `path` includes the root
         raise HttpRefusal(404, f"no method at {quote(whole)}; the paths here are {root}/package.Service/Method")
     return path
