@@ -15,6 +15,7 @@ from typing import Final
 from orbit_lite.errors import ConfigurationError
 
 __all__ = [
+    "IS_PYODIDE",
     "IS_WINDOWS",
     "PATIENCE",
     "PROBE_IDLE_OPTION",
@@ -29,6 +30,8 @@ __all__ = [
 
 #: For this package only. Code that uses names which a system lacks must compare `sys.platform`, for mypy.
 IS_WINDOWS: Final = sys.platform == "win32"
+#: Whether Python runs inside JavaScript, which offers `fetch` in place of sockets.
+IS_PYODIDE: Final = sys.platform == "emscripten"
 #: Seconds after which a waiting thread checks again. Only Windows needs it, where Ctrl-C does not interrupt a lock.
 PATIENCE: Final = 0.2 if IS_WINDOWS else None
 #: The TCP options for the seconds before the first probe, which macOS calls TCP_KEEPALIVE, and between two probes.

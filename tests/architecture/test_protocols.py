@@ -77,6 +77,7 @@ SEVERAL = {
     "rpc.Caller": ("Channel", "_PooledCaller"),
     "rpc.Expiring": ("Exchange", "ServerCall"),
     "rpc.InterceptedCall": ("ClientCall", "ServerCall"),
+    "rpc.Poster": ("Http1Socket", "Fetch"),
     "rpc.Scope": ("CallContext", "ServerCall"),
     "rpc.Sender": ("Channel", "PooledChannel"),
     "rpc.TlsCredentials": ("FixedCredentials", "ClusterCredentials"),

@@ -20,6 +20,7 @@ CROSS_CUTTING = {
     "interop/toolchains",
     "raft/processes",
     "release",
+    "rpc/web",
     "schema",
     "scripts",
 }

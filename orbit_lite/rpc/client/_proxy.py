@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from urllib.parse import unquote_to_bytes
 
+from orbit_lite._system import IS_PYODIDE
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.rpc.endpoint import Endpoint
 
@@ -21,6 +22,8 @@ class Proxy:
     """
 
     def __init__(self, url: str, source: str, direct: str) -> None:
+        if IS_PYODIDE:
+            raise ConfigurationError(f"{source}: in Pyodide, the host chooses the proxy")
         login, _, address = url.removeprefix("http://").removesuffix("/").rpartition("@")
         endpoint = None
         with suppress(ParseError):  # its text could show a part of the password

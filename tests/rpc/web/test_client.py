@@ -258,6 +258,14 @@ async def test_an_address_of_the_wrong_kind_says_what_to_write(scheme):
                     await ask(channel)
 
 
+def test_a_native_address_on_a_loop_without_sockets_names_grpc_web():
+    class WithoutSockets(asyncio.SelectorEventLoop):
+        create_connection = asyncio.AbstractEventLoop.create_connection
+
+    with asyncio.Runner(loop_factory=WithoutSockets) as runner, pytest.raises(ConnectError, match=r"grpc-web\+http"):
+        runner.run(ask(Channel.from_url("http://127.0.0.1:1")))
+
+
 # ---------------------------------------------------------------- other servers
 
 
