@@ -25,7 +25,7 @@ from orbit_lite.model._retries import Caller, Retries
 _PATIENCE: Final = 25.0
 #: Seconds after which an attempt without an answer lets the next calls follow: its method may be waiting for them.
 _HEAD_START: Final = 1.0
-#: Calls of one line that are under way at once. A whole line might not fit into its actor's mailbox.
+#: Calls of one line that are under way at once, plus one for each new call. A whole line might overflow a mailbox.
 _AT_ONCE: Final = 64
 
 
@@ -44,6 +44,17 @@ class _Line:
         self.numbers: list[int] = []
         self._waiting: dict[int, asyncio.Future[None]] = {}
         self._allowed = 1  # how many of the first calls may be under way; 0 during a pause
+
+    @property
+    def is_clear(self) -> bool:
+        """Whether a new call may begin at once, because no call waits, and none is still testing the way."""
+        return not self.numbers or (self._allowed == _AT_ONCE and not self._waiting)
+
+    def make_room(self) -> None:
+        """Let one more call begin, if calls get through. Each new call does this, or the line might never shrink."""
+        if self._allowed == _AT_ONCE and len(self.numbers) >= _AT_ONCE:
+            self._wake()
+            self.leave(self.numbers[_AT_ONCE - 1], is_through=True)
 
     def pause(self, seconds: float) -> None:
         """Let no call begin for `seconds`, and then only the first. A pause that has begun is not extended."""
@@ -113,7 +124,9 @@ class StreamRetries:
         self._arrived += 1
         number = self._arrived
         deadline = self._loop.time() + _PATIENCE
-        if self._lines and request.reference in self._lines and self._lines[request.reference].numbers:
+        line = self._lines.get(request.reference) if self._lines else None
+        if line is not None and not line.is_clear:
+            line.make_room()
             return await self._run_in_line(message, request, number, deadline, None)
         try:
             return await self._send(message, request)

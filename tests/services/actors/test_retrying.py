@@ -24,8 +24,9 @@ def request(key, *arguments, method="add"):
 class Away:
     """A handler that fails the calls of the actor "away" with `error`, as long as that is set."""
 
-    def __init__(self, error):
+    def __init__(self, error, latency=0.03):
         self.error = error
+        self.latency = latency
         self.is_draining = False
         self.attempts = 0
         self.ran = []
@@ -41,7 +42,7 @@ class Away:
         self.ran.append(call)
         if call.method == "signal":
             self.signal.set()
-        await (self.signal.wait() if call.method == "wait" else asyncio.sleep(0.03))
+        await (self.signal.wait() if call.method == "wait" else asyncio.sleep(self.latency))
         return "null"
 
     def call(self, call):
@@ -62,6 +63,22 @@ async def test_waiting_and_new_calls_of_an_actor_run_once_in_the_order_in_which_
     assert away.ran == requests
     assert away.attempts < 620
     assert not away.retries._lines
+
+
+@virtual_time
+async def test_calls_of_a_busy_actor_far_away_catch_up_after_a_refusal():
+    away = Away(DrainingError, latency=0.5)
+    requests = [request("away", number) for number in range(2000)]
+    calls = []
+    for call in requests:
+        calls.append(away.call(call))
+        await asyncio.sleep(0.005)
+        if len(calls) == 200:
+            away.error = None
+    assert len(away.ran) == len(requests)
+    assert away.ran == requests
+    assert not away.retries._lines
+    await asyncio.gather(*calls)
 
 
 @pytest.mark.parametrize("error", [ConnectionLost, InvocationFailed, AddressableNotFound, OverloadedError])
@@ -160,6 +177,7 @@ async def test_a_caller_loses_no_call_in_a_rolling_restart_of_the_other_nodes(st
     async def restart_the_others():
         for name in "bc":
             await asyncio.sleep(1)
+            await nodes[name].drain()
             await nodes[name].stop()
             await start(name)
 
