@@ -120,10 +120,11 @@ def test_a_call_after_a_rest_uses_a_new_connection(peer, kind, how):
 @pytest.mark.parametrize(
     ("gaps", "is_rest"),
     [
-        pytest.param([0.002] * 100, False, id="a long burst"),
-        pytest.param([0.002] * 40 + [0.03] + [0.002] * 40, False, id="a collection in a burst"),
-        pytest.param([0.002] * 40 + [0.06], True, id="a frozen process in a burst"),
+        pytest.param([0.0004] * 200, False, id="a long burst"),
+        pytest.param([0.0004] * 100 + [0.03] + [0.0004] * 100, False, id="a collection in a burst"),
+        pytest.param([0.0004] * 100 + [0.06], True, id="a frozen process in a burst"),
         pytest.param([0.02] * 3, True, id="computing between calls"),
+        pytest.param([0.0015] * 34, True, id="computing briefly between calls"),
     ],
 )
 async def test_calls_wait_for_unread_data_after_a_rest_but_not_in_a_burst(peer, monkeypatch, gaps, is_rest):
