@@ -16,6 +16,7 @@ from hypothesis.vendor.pretty import pretty
 
 from orbit_lite.codec import EncodeError, decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
+from orbit_lite.codec.extensions import options_of
 from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.codec.text import from_text, to_text
 from orbit_lite.converters.protobuf import ProtobufCodec
@@ -152,13 +153,31 @@ def test_to_dict_and_the_values_of_actors_have_no_extensions(transit):
     assert trip.to_dict() == ProtobufCodec().to_json(trip) == {"detail": {"@type": "a/transit.Trip"}}
 
 
-def test_a_broken_or_ambiguous_extension_is_an_error_and_is_not_guessed(make, transit):
-    schema = "syntax = 'proto2'; package rivals; message M {{ extensions 1; }} extend M {{ optional int32 {} = 1; }}"
-    cls, _ = (make(schema.format(name)).module("rivals").M for name in "ab")
-    assert to_json(cls.FromString(b"\x10\x01")) == {}
+def test_two_packages_with_one_message_each_use_their_own_extensions(make):
+    schema = """syntax = 'proto2'; package twice; message M {{ extensions 1 to 3; }}
+        message Rules {{ optional int32 {0} = 1; }}
+        extend M {{ optional int32 {0} = 1; optional Rules rules = 2; {1} }}"""
+    packages = {"a": make(schema.format("a", "")), "b": make(schema.format("b", "optional bool only_b = 3;"))}
+    data = b"\x08\x01\x12\x02\x08\x02\x18\x01"
+    for name, package in packages.items():
+        cls = package.module("twice").M
+        document = {f"[twice.{name}]": 1, "[twice.rules]": {name: 2}, "[twice.only_b]": True}
+        assert to_json(decode(cls, data)) == document
+        assert encode(from_json(cls, document)) == encode(from_text(cls, to_text(decode(cls, data)))) == data
+
+
+def test_an_option_whose_number_two_packages_use_stays_unknown_with_one_warning(make, caplog):
+    schema = """syntax = 'proto3'; package rivals; import 'google/protobuf/descriptor.proto';
+        extend google.protobuf.MessageOptions {{ int32 {0} = 77001; }}
+        message M {{ option ({0}) = 1; option deprecated = true; }}"""
+    options, _ = (options_of(make(schema.format(name)).module("rivals").M) for name in "ab")
+    assert to_json(options) == {"deprecated": True}
+    assert to_text(options, unknown_fields=True) == "deprecated: true\n77001: 1\n"
+    assert caplog.text.count("[rivals.a] and [rivals.b]") == 1
+
+
+def test_a_broken_extension_is_an_error(transit):
     for write, error in ((to_json, JsonError), (to_text, EncodeError)):
-        with pytest.raises(error, match=r"\[rivals.a\] and \[rivals.b\]"):
-            write(cls.FromString(b"\x08\x01"))
         with pytest.raises(error, match=r"metro\.next"):
             write(transit.Trip.FromString(b"\xa2\x06\x01\xff"))
 

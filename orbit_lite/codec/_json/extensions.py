@@ -6,8 +6,10 @@ A generated class has the extensions whose modules are imported. A class of a De
 from __future__ import annotations
 
 import dataclasses
+import logging
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, lru_cache
+from itertools import takewhile
 from typing import Any
 
 import betterproto.lib.google.protobuf as pb
@@ -23,14 +25,16 @@ class KnownExtension:
 
     Args:
         make_holder: returns a message class whose only field, `value`, is declared like the extension.
+        module: the name of the generated module that declares the extension, if there is one.
 
     Attributes:
         key: the extension's name in JSON and in the text format: its full name in square brackets.
     """
 
-    def __init__(self, full_name: str, number: int, make_holder: Callable[[], Any]) -> None:
+    def __init__(self, full_name: str, number: int, make_holder: Callable[[], Any], module: str = "") -> None:
         self.key = f"[{full_name}]"
         self.number = number
+        self.module = module
         self._make_holder = make_holder
 
     @cached_property
@@ -51,8 +55,8 @@ class KnownExtension:
         return encode(holder)
 
 
-#: The extensions of the generated modules that this process has imported: by the extended message, and then by key.
-IMPORTED: dict[str, dict[str, KnownExtension]] = {}
+#: The extensions of the generated modules that this process has imported, by the extended message. Lists only grow.
+IMPORTED: dict[str, list[KnownExtension]] = {}
 
 
 def full_name_of(cls: type) -> str:
@@ -64,12 +68,32 @@ def full_name_of(cls: type) -> str:
 
 def known_extensions(cls: Any) -> Mapping[str, KnownExtension]:
     """Return the extensions of a message class by their keys."""
-    found = cls._pool_extensions if hasattr(cls, "_pool_extensions") else IMPORTED.get(full_name_of(cls))
-    if not found:
-        return {}
+    found = cls._pool_extensions.values() if hasattr(cls, "_pool_extensions") else IMPORTED.get(full_name_of(cls))
+    return _choose_extensions(cls, tuple(found)) if found else {}
+
+
+@lru_cache(maxsize=256)
+def _choose_extensions(cls: Any, candidates: tuple[KnownExtension, ...]) -> Mapping[str, KnownExtension]:
+    """Return extensions by their keys. Of those with one number or key, take the nearest to the module of the class.
+
+    Two generated packages may hold the same message, each with its own extensions or its own versions of them.
+    """
+
+    def nearness(extension: KnownExtension) -> int:
+        names = zip(extension.module.split("."), cls.__module__.split("."), strict=False)
+        return len(list(takewhile(lambda pair: pair[0] == pair[1], names)))
+
     taken = {field.number for field in plan_of(cls).fields}  # a later schema may have made the extension a field
-    # Another thread may import a module meanwhile, hence the copy.
-    return {key: extension for key, extension in found.copy().items() if extension.number not in taken}
+    nearest_last = sorted((extension for extension in candidates if extension.number not in taken), key=nearness)
+    best = {extension.number: nearness(extension) for extension in nearest_last}
+    return {extension.key: extension for extension in nearest_last if nearness(extension) == best[extension.number]}
+
+
+@lru_cache(maxsize=256)
+def _warn_once_of_rivals(first: str, second: str, number: int) -> None:
+    logging.getLogger("orbit_lite.codec").warning(
+        "%s and %s both have the number %d, so JSON and text treat it as an unknown field", first, second, number
+    )
 
 
 def read_extensions(cls: Any, unknown: bytes, limits: CodecLimits) -> tuple[list[tuple[FieldPlan, Any]], bytes]:
@@ -80,7 +104,6 @@ def read_extensions(cls: Any, unknown: bytes, limits: CodecLimits) -> tuple[list
 
     Raises:
         DecodeError: the value of an extension is invalid.
-        ValueError: two extensions have the number of a value.
     """
     by_number: dict[int, list[KnownExtension]] = {}
     for extension in known_extensions(cls).values():
@@ -98,7 +121,9 @@ def read_extensions(cls: Any, unknown: bytes, limits: CodecLimits) -> tuple[list
     for number in sorted(encoded):
         extension, *rivals = by_number[number]
         if rivals:
-            raise ValueError(f"{extension.key} and {rivals[0].key} both have the number {number}; import only one")
+            _warn_once_of_rivals(extension.key, rivals[0].key, number)
+            rest += encoded[number]
+            continue
         holder = decode(extension.holder, b"".join(encoded[number]), limits=limits)
         rest.append(holder._unknown_fields)
         value = raw_state(holder).get("value")

@@ -394,7 +394,7 @@ class Writer:
         if state["_unknown_fields"] and self._extensions:
             try:
                 extensions, _ = read_extensions(type(message), state["_unknown_fields"], LIMITS)
-            except (DecodeError, ValueError) as error:
+            except DecodeError as error:
                 raise JsonError(path, f"an extension cannot be read: {error}") from error
             for field, value in extensions:
                 shown[field.json_name] = self._field(field, value, f"{path}.{field.json_name}", depth)

@@ -47,8 +47,9 @@ class Extension(Generic[_Extended, _Value]):
         self._field = field
         self._hint = hint
         self._nullable = nullable
-        self._known = KnownExtension(full_name, field.metadata["betterproto"].number, self._make_holder)
-        IMPORTED.setdefault(extended, {})[self._known.key] = self._known
+        number = field.metadata["betterproto"].number
+        self._known = KnownExtension(full_name, number, self._make_holder, hint.__module__)
+        IMPORTED.setdefault(extended, []).append(self._known)
 
     def __repr__(self) -> str:
         return f"<extension {self._full_name} of {self._extended}>"
