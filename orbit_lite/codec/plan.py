@@ -291,6 +291,8 @@ def with_state(message: M, state: Mapping[str, Any]) -> M:
         raw_state(made)["_unknown_fields"] = bytes(state["_unknown_fields"])
     if "_group_current" in state:  # betterproto changes it in place
         raw_state(made)["_group_current"] = dict(state["_group_current"])
+    if not hasattr(made, "_orbit_prepare") and not made._serialized_on_wire:
+        made._serialized_on_wire = bool(made)  # as in betterproto's copies; its `to_dict` would skip the content
     return made
 
 

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 
+import betterproto.lib.google.protobuf as pb
 import pytest
 from google.protobuf import json_format, text_format
 from hypothesis import Phase, find, given, settings
@@ -234,3 +235,11 @@ async def test_tools_send_show_and_describe_an_extension_from_a_file_that_the_se
         trip = {"[metro.train]": "A12", "stops": {"1": {"id": 1, "[metro.Line.platform]": "2"}}}
         assert json.loads(await run("-d", json.dumps(trip), address, "transit.Trips/Echo")) == trip
         assert "optional string train = 104;" in await run(address, "describe", "metro.train")
+
+
+@pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy])
+def test_betterproto_shows_the_copy_of_its_own_message_that_was_filled_in_place(duplicate):
+    options = pb.FileOptions()
+    options.uninterpreted_option.append(pb.UninterpretedOption(double_value=1.0))
+    encode(options)  # from now on, the class has our copies
+    assert pb.FileDescriptorProto(options=duplicate(options)).to_dict() == {"options": options.to_dict()}
