@@ -53,9 +53,27 @@ def handling(numbers: Iterable[int], handle: Callable[[int, FrameType | None], o
 
 
 def surviving_hang_up() -> AbstractContextManager[None]:
-    """Keep SIGHUP from ending the process during the block. A handler that the program has installed stays."""
+    """Keep SIGHUP from ending the process during the block, unless the process's terminal has closed.
+
+    A handler that the program has installed stays, and so does the effect of `nohup`.
+    """
     fatal = [number for number in HANG_UP if signal.getsignal(number) == signal.SIG_DFL]
-    return handling(fatal, lambda *_: None)  # the programs that this process starts would inherit SIG_IGN
+    had_terminal = bool(fatal) and _has_terminal()
+
+    def hung_up(number: int, frame: FrameType | None) -> None:
+        if had_terminal and not _has_terminal():  # the process would keep its ports unseen, and each `print` would fail
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    return handling(fatal, hung_up)
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY))
+    except OSError:
+        return False
+    return True
 
 
 @contextmanager

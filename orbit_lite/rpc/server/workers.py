@@ -102,7 +102,7 @@ def run_workers(
     """Run `main(worker)` in `workers` processes until SIGTERM or SIGINT, and return when all of them have ended.
 
     On Linux, another program that uses SO_REUSEPORT may serve the port already. Then both get connections, and a
-    warning is logged. SIGHUP is ignored, unless the program handles it.
+    warning is logged. SIGHUP is ignored, unless the program handles it or its terminal has closed.
 
     Args:
         host: None listens on all IPv4 interfaces.

@@ -66,6 +66,9 @@ if __name__ == "__main__":
         workers.BALANCES_PORTS = False
     if "handles" in sys.argv:
         signal.signal(signal.SIGHUP, lambda *_: say("hung up"))
+    if "terminal" in sys.argv:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN if "nohup" in sys.argv else signal.SIG_DFL)
+        os.open(sys.argv[-1], os.O_RDWR)
     port = int(sys.argv[-1]) if "port" in sys.argv else 0
     run_workers(
         main, workers=2, host="127.0.0.1", port=port, start_method=sys.argv[1], grace=float(sys.argv[2]),
@@ -339,3 +342,18 @@ def test_sighup_ends_no_process_and_reaches_the_programs_own_handler(start, hand
     parent.process.terminate()
     assert parent.ends() == 0
     assert {parent.hears("drained").split()[1] for _ in range(2)} == {"0", "1"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only on Linux does opening a terminal attach a process to it")
+@pytest.mark.parametrize(("case", "status"), [("closes", -1), ("nohup", 0), ("stays open", 0)])
+def test_sighup_ends_the_program_only_if_its_terminal_has_closed(start, case, status):
+    master, slave = os.openpty()
+    with os.fdopen(master, "rb") as window, os.fdopen(slave, "rb"):
+        parent = start(case, "terminal", os.ttyname(slave))
+        parent.is_up()
+        if case == "stays open":
+            parent.process.send_signal(signal.SIGHUP)
+        else:
+            window.close()
+        parent.process.terminate()
+        assert parent.ends() == status
