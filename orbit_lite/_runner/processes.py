@@ -11,7 +11,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from types import FrameType
@@ -63,6 +63,11 @@ def _listen(settings: Settings, sockets: ExitStack) -> tuple[socket.socket, sock
 
 
 # ---------------------------------------------------------------- one process
+
+
+def exiting_on_sigterm() -> AbstractContextManager[None]:
+    """Exit on SIGTERM while nothing serves, as during an import. A container's process 1 would ignore the signal."""
+    return handling(TERMINATE, lambda *_: exit_now(0, _log, "a signal arrived while nothing serves: stopping at once"))
 
 
 def serve_here(settings: Settings, on_ready: OnReady, reloader: Reloader | None = None) -> None:
@@ -202,7 +207,12 @@ class _StrictSupervisor(_Supervisor):
         self._starting.add(place)
 
     def _watched(self) -> list[Any]:
-        return [*super()._watched(), *(place.control for place in self._starting)]
+        # One object for each worker, since Windows waits for at most 63. A worker's end also closes its pipe.
+        return [
+            place.control if place in self._starting else place.process.sentinel
+            for place in self._places
+            if place.process is not None
+        ]
 
     def _bury(self) -> None:
         for place in list(self._starting):

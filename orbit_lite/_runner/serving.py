@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 _HEALTH = "grpc.health.v1.Health"
 #: Seconds that an HTTP connection may be idle if `max_connection_idle` is off.
 _DAY = 86_400
+#: Seconds after the drain timeout in which cancelled HTTP calls can end, and send their status.
+_LAST_STATUSES = 5.0
 
 _log = logging.getLogger("orbit_lite.run")
 
@@ -161,7 +163,7 @@ class Serving:
             "--http-port",
             max_connections=server._upkeep.max_connections,
             max_idle=server.config.max_connection_idle or _DAY,
-            grace=self.drain_timeout,
+            grace=self.drain_timeout + _LAST_STATUSES,
         )
         credentials = self._watch_credentials()
         if credentials is not None:

@@ -57,8 +57,15 @@ class Till(TillBase):
             say("waiting")
             while not os.path.exists("go"):
                 await asyncio.sleep(0.01)
-        if note.text == "block":
-            time.sleep(600)
+        if note.text == "stay":
+            say("staying")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0.1)
+                say("left")
+        while note.text == "block":
+            time.sleep(0.05)  # of two signals at once, the second may go to another thread, and interrupt no sleep
         identity = current_call().identity
         answers = {"pid": os.getpid(), "modules": " ".join(sys.modules), "who": identity and identity.name}
         return Note(text=str(answers.get(note.text, "done")))
@@ -250,6 +257,32 @@ def test_a_signal_ends_a_start_that_hangs(run, mode):
     command.terminate()
     assert command.wait(PATIENCE) == 0
     assert "ready" not in command.stdout.read()
+
+
+def test_sigterm_during_a_slow_import_is_handled_as_process_1_of_a_container_needs(run, tmp_path):
+    (tmp_path / "heavy.py").write_text("import time\nprint('importing')\nwhile True: time.sleep(0.05)", "utf-8")
+    command = run("heavy:Model")
+    assert command.stdout.readline() == "importing\n"
+    command.terminate()
+    assert command.wait(PATIENCE) == 0
+
+
+def test_an_http_call_that_outlasts_the_drain_gets_a_status_and_ends_before_the_clean_up(run, threads):
+    command = run("till:opened", "-H", 0, "--drain-timeout", "100ms").ready()
+    web = threads.submit(command.http, "/till.Till/Do", "stay")
+    assert command.stdout.readline() == "staying\n"
+    command.terminate()
+    assert json.loads(web.result()[0])["code"] == "unavailable"
+    assert command.stdout.read().split() == ["left", "closed"]
+
+
+def test_starting_workers_take_one_each_of_the_63_handles_that_windows_can_wait_for(run):
+    program = (
+        "import multiprocessing.connection as c; wait = c.wait; "
+        "c.wait = lambda handles, timeout=None: wait(handles, timeout) if len(handles) <= 3 else exit('too many'); "
+        "import orbit_lite.__main__"
+    )
+    assert run("till:Till", *WORKERS, launcher=("-c", program)).ready().do("") == "done"
 
 
 @in_both_modes

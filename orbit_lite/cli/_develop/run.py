@@ -132,19 +132,20 @@ def run(
     allow_more_files()
     if reload:
         allow_restarts()
-    from orbit_lite._runner.processes import serve_here, serve_in_workers
+    from orbit_lite._runner.processes import exiting_on_sigterm, serve_here, serve_in_workers
     from orbit_lite._runtime.reload import Reloader
 
     sys.path.insert(0, str(Path.cwd()))  # as `python -m` does
     on_ready = partial(_tell_ready, settings, as_json=as_json)
-    if workers is not None:
-        serve_in_workers(settings, on_ready, workers)
-    elif reload:
-        reloader = Reloader(partial(print, file=sys.stderr))
-        serve = partial(serve_here, settings, on_ready, reloader)
-        reloader.run(serve, lambda error: Problem.of(error).show(as_json=as_json))
-    else:
-        serve_here(settings, on_ready)
+    with exiting_on_sigterm():
+        if workers is not None:
+            serve_in_workers(settings, on_ready, workers)
+        elif reload:
+            reloader = Reloader(partial(print, file=sys.stderr))
+            serve = partial(serve_here, settings, on_ready, reloader)
+            reloader.run(serve, lambda error: Problem.of(error).show(as_json=as_json))
+        else:
+            serve_here(settings, on_ready)
 
 
 def _check(settings: Settings, *, insecure: bool) -> None:
