@@ -67,6 +67,11 @@ class News:
     def __init__(self) -> None:
         self._waiters: dict[asyncio.Future[None], None] = {}
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether any task waits."""
+        return bool(self._waiters)
+
     async def wait(self) -> None:
         """Wait for the next `wake`."""
         waiter = cancel_before_close(asyncio.get_running_loop().create_future())
@@ -109,6 +114,11 @@ class LoopClaim:
     def has_remains(self) -> bool:
         """Whether the loop was closed without ending its connections and tasks."""
         return bool(self.holders) and self.loop is not None and self.loop.is_closed()
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether a loop keeps the claim that is open, but does not run."""
+        return bool(self.holders) and self.loop is not None and not (self.loop.is_running() or self.loop.is_closed())
 
     def is_here(self) -> bool:
         """Return whether the running loop took the claim last. Each call asks this, so it avoids a system call."""

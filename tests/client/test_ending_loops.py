@@ -412,3 +412,28 @@ async def test_an_open_loop_without_a_connection_to_the_server_is_in_nobodys_way
     await asyncio.to_thread(asyncio.run, call())
     assert client.stats.total_errors == 0
     await client.close()
+
+
+@pytest.mark.parametrize("kind", ["pool", "balanced", "resolver"])
+async def test_a_rare_job_may_leave_its_loops_open_since_it_would_use_no_old_connection(servers, kind):
+    client = ConnectionPool(pool=PoolConfig(max_idle=0.05))
+    resolved_in = []
+
+    def resolve():
+        resolved_in.append(asyncio.get_running_loop())
+        return [servers.url]
+
+    target = resolve if kind == "resolver" else [servers.url]
+    call = checking(client.channel(servers.url) if kind == "pool" else BalancedChannel(target, pool=client))
+
+    def run_jobs():
+        with asyncio.Runner() as first, asyncio.Runner() as second:
+            for runner in first, second, first:
+                runner.run(call())
+                time.sleep(0.06)
+            if kind == "resolver":
+                assert second.get_loop() in resolved_in
+                assert sum(task.get_name() == "resolve" for task in asyncio.all_tasks(first.get_loop())) == 1
+        asyncio.run(client.close())
+
+    await asyncio.to_thread(run_jobs)

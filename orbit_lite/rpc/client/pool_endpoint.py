@@ -171,6 +171,7 @@ class PoolEndpoint:
 
     def claim_loop(self) -> None:
         """Prepare the endpoint for the running event loop. Raises ConfigurationError if another open loop uses it."""
+        self.retire_for_resting_loop()
         if not self._is_closed and self.dialer.claim.take():
             self.dialer.drop_remains()
             self.assignment.abandon()
@@ -178,6 +179,14 @@ class PoolEndpoint:
             self._dialling = Tasks()
             while self.assignment.dials:
                 self.assignment.dial_cancelled()
+
+    def retire_for_resting_loop(self) -> None:
+        """End the idle and old connections of a loop that does not run. No call would use them, so they refuse none."""
+        claim = self.dialer.claim
+        if claim.is_resting:
+            self.assignment.retire(monotonic(), self.assignment.config.max_idle)
+            claim.holders.difference_update(self.assignment.closing)
+            self._close_unneeded()
 
     def acquire_at_once(self, now: float) -> Slot | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
@@ -309,15 +318,18 @@ class PoolEndpoint:
         for waiter in self.assignment.granted:
             settle([self._line[waiter]], None)
         self.assignment.granted.clear()
-        for connection in self.assignment.closing:
-            self.dialer.end(connection, "the pool no longer needs it")
-        self.assignment.closing.clear()
+        self._close_unneeded()
         while not self._is_closed and (delay := self.assignment.dial_due(monotonic())) is not None:
             self.assignment.dialling()
             # The dial runs in its own context: neither the connection nor its dial belongs to the first caller.
             dial = self._dialling.spawn(self._run_dial(delay), f"pool dial {self.endpoint.url}")
             cancel_before_close(dial).add_done_callback(self._dialled)
             self.dialer.claim.keep_during(dial)
+
+    def _close_unneeded(self) -> None:
+        for connection in self.assignment.closing:
+            self.dialer.end(connection, "the pool no longer needs it")
+        self.assignment.closing.clear()
 
     def _dialled(self, dial: asyncio.Task[None]) -> None:
         if dial.cancelled():

@@ -107,7 +107,13 @@ class EndpointGroup:
     def _claim_loop(self) -> None:
         """Prepare the group for the running event loop. Raises ConfigurationError if another open loop uses it."""
         for member in self.members.values():
+            member.pooled.retire_for_resting_loop()
             member.pooled.dialer.claim.check()
+        if self._claim.is_resting and not self._news.is_awaited and not self._is_closed:
+            for task in self._tasks.running:  # that loop has no connection and no call, so the resolvers move here
+                task.cancel()
+            self._claim.holders.clear()
+            self._drop_remains()
         if self._claim.take() and not self._is_closed:
             self._drop_remains()
 
@@ -191,15 +197,15 @@ class EndpointGroup:
     def _follow(self, source: Source) -> None:
         interval, timeout = self._pool.pool_config.resolve_interval, self._pool.config.connect_timeout
         task = self.spawn(source.follow(self._update, interval=interval, timeout=timeout), "resolve")
-        task.add_done_callback(partial(self._followed, source))
+        task.add_done_callback(partial(self._followed, source, self._tasks))
 
-    def _followed(self, source: Source, task: asyncio.Task[None]) -> None:
+    def _followed(self, source: Source, owner: Tasks, task: asyncio.Task[None]) -> None:
         """Handle the end of the background task that polls a resolver for endpoints.
 
         The task may have been cancelled because its event loop has ended. It is then restarted when the next call
-        picks an endpoint.
+        picks an endpoint. If `owner` has been replaced, another loop has restarted the task already.
         """
-        if task.cancelled() and not self._is_closed:
+        if task.cancelled() and owner is self._tasks and not self._is_closed:
             source.problem = ""  # so that calls wait for the resolver's next answer
             self._unstarted.append(source)
 
