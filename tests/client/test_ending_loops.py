@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import AsyncExitStack, ExitStack, aclosing, closing
+from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
 from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
@@ -182,10 +182,12 @@ def end_by_foreign_close(work):
 
 
 def end_unnoticed(work):
+    """Return the tasks that the loop has abandoned."""
     loop = asyncio.new_event_loop()
     with ExitStack() as stack:
         stack.callback(loop.close)  # the method from before our hook
-        return loop.run_until_complete(work)
+        loop.run_until_complete(work)
+        return asyncio.all_tasks(loop)
 
 
 async def begin_calls(call, turns):
@@ -342,14 +344,28 @@ async def test_a_connection_adds_no_task_to_another_librarys_loop(servers):
     assert await asyncio.to_thread(end_by_foreign_close, count_tasks()) == 1
 
 
+def finalize(tasks):
+    """End abandoned tasks as the garbage collector does, but begin at the outermost coroutine.
+
+    CPython 3.11 can crash if it begins at an inner coroutine whose `asyncio.timeout` alone refers to the task.
+    """
+    for task in tasks:
+        with suppress(Exception):  # the collector only prints these
+            task.get_coro().close()
+
+
 def end_loops_unnoticed(port):
     at = SimpleNamespace(port=port, url=f"http://127.0.0.1:{port}")
     for make_client in channel, pool, balanced_with_resolver_and_health:
         call, close, _ = make_client(at)
+        abandoned = set()
         for turns in range(20):
-            end_unnoticed(begin_calls(call, turns))
-            end_unnoticed(asyncio.wait_for(call(), 10))
+            abandoned |= end_unnoticed(begin_calls(call, turns))
+            latest = end_unnoticed(asyncio.wait_for(call(), 10))
+            finalize(abandoned)
+            abandoned = latest
         asyncio.run(close())
+        finalize(abandoned)
 
 
 @pytest.mark.slow
