@@ -43,7 +43,7 @@ async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, for
 #: Beginnings of the modules that a lone node without workflows, backups or an admin page has no use for.
 UNUSED_BY_BANK = """
 _actors.workflows.execution _actors.workflows.replay.replay _actors.workflows.primitives
-_actors.workflows.control.hosting
+_actors.workflows.control.hosting _actors.workflows.activation.host
 _backup.archive _backup.file _backup.keys _backup.online _backup.restore _store.postgres _store.sqlite.salvage
 _admin.data.exporting _admin.data.importing _admin.data.renaming _admin.doctor
 cli django etcd directory.etcd grpcio node.shards testing _admin.page.application _admin.page.port
@@ -57,7 +57,7 @@ def test_the_bank_of_the_demo_loads_only_the_parts_that_it_uses(tmp_path):
     ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
     assert balance == "500"
     assert [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))] == []
-    assert len(ours) <= 643
+    assert len(ours) <= 651
 
 
 async def test_a_node_that_has_loaded_little_serves_a_late_workflow_and_its_operators():

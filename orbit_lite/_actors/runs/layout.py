@@ -18,6 +18,10 @@ KEYS: Final = "workflow keys"
 SCHEDULES: Final = "workflow schedules"
 #: The only space of a queue's actor.
 QUEUE: Final = "queue rows"
+#: The name of the scheduled call that empties INBOX.
+INBOX_CALL: Final = "signals of workflows"
+#: Followed by a run's id, the name of the scheduled call that stops the run.
+STOP_CALL: Final = "workflow stop "
 
 
 def open_in(header: bytes | None) -> int:

@@ -443,3 +443,8 @@ class Signal(Row):
         if self.stamp != INPUT and form.plain is None and isinstance(value, dict | list):
             return self.stamp
         return form.stamp_input(value, "" if self.stamp == INPUT else self.stamp)
+
+
+def parent_call_name(signal: str) -> str:
+    """Return the name of the scheduled call that takes a child run's news to the parent that waits for `signal`."""
+    return f"parent of {signal.removeprefix(CHILD)}"

@@ -7,12 +7,10 @@ from collections.abc import Iterable, Iterator
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.runs.failure_flags import run_call_name
-from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.layout import INBOX_CALL, STOP_CALL
+from orbit_lite._actors.runs.rows import RunRow, StepRow, parent_call_name
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.crashes import Crashes
-from orbit_lite._actors.workflows.activation.children import parent_call_name
-from orbit_lite._actors.workflows.activation.inbox import INBOX_CALL
-from orbit_lite._actors.workflows.activation.stops import STOP_CALL
 from orbit_lite._system.shell import shell_line
 from orbit_lite.model import AddressableReference, KeyKind, RecordedCall, Records
 from orbit_lite.telemetry.logs import redact

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, cast
 
 from orbit_lite._actors.runs.links import ChildRun, Parent
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import CHILD, Retry, RunRow, RunView, Signal
+from orbit_lite._actors.runs.rows import Retry, RunRow, RunView, Signal, parent_call_name
 from orbit_lite._actors.runs.states import ENDED, RunState, StepKind, StepState
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.host import RunHost
@@ -97,11 +97,6 @@ def _as_parent(host: RunWriter, run: RunRow, child: ChildRun) -> Parent:
 
 
 # ---------------------------------------------------------------- from a child to its parents
-
-
-def parent_call_name(signal: str) -> str:
-    """Return the name of the scheduled call that takes a child run's news to the parent that waits for `signal`."""
-    return f"parent of {signal.removeprefix(CHILD)}"
 
 
 def tell_parents(host: RunWriter, run: RunRow, parents: Sequence[Parent]) -> None:

@@ -13,12 +13,12 @@ from contextvars import Context
 from typing import Final
 
 from orbit_lite._actors.call import current_call
+from orbit_lite._actors.runs.layout import INBOX_CALL
 from orbit_lite._actors.runs.rows import Signal
 from orbit_lite._actors.runs.spaces import open_runs
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite.errors import OrbitError
 
-INBOX_CALL: Final = "signals of workflows"
 #: Milliseconds until the scheduled call is due.
 _CALL_DELAY: Final = 1_000
 #: Runs to which one turn gives signals.

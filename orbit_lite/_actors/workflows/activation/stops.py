@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.runs.layout import STOP_CALL
 from orbit_lite._actors.runs.states import RunState
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.host import RunHost
@@ -23,7 +24,6 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import ChangeSet, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 
-STOP_CALL: Final = "workflow stop "
 #: Milliseconds until the scheduled call of a stop is due, which matters only after a crash.
 _DELAY: Final = 5_000
 #: Seconds before a failed turn is repeated.
