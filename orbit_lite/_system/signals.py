@@ -12,7 +12,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from types import FrameType
 from typing import Any, Final
 
@@ -27,6 +27,8 @@ def _present(*names: str) -> tuple[signal.Signals, ...]:
 TERMINATE: Final = _present("SIGTERM", "SIGBREAK")
 #: The signal that asks a server to read its settings again, if there is one.
 HANG_UP: Final = _present("SIGHUP")
+#: Seconds in which a shell exits after it has passed SIGHUP on to its jobs.
+_SHELL_EXIT = 1.0
 
 #: For each handler of ours, the oldest first: its signal, the handler itself, and the handler before it.
 _installed: list[tuple[int, Any, Any]] = []
@@ -61,11 +63,23 @@ def surviving_hang_up() -> AbstractContextManager[None]:
     had_terminal = bool(fatal) and _has_terminal()
 
     def hung_up(number: int, frame: FrameType | None) -> None:
-        if had_terminal and not _has_terminal():  # the process would keep its ports unseen, and each `print` would fail
+        if not had_terminal:
+            return
+        if _has_terminal():  # a closing window may signal its shell first, which passes the signal on before it exits
+            timer = threading.Timer(_SHELL_EXIT, _repeat_without_terminal, [number])
+            timer.daemon = True
+            with suppress(RuntimeError):  # the system allows no more threads
+                timer.start()
+        else:  # the process would keep its ports unseen, and each `print` would fail
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
 
     return handling(fatal, hung_up)
+
+
+def _repeat_without_terminal(number: int) -> None:
+    if not _has_terminal():
+        os.kill(os.getpid(), number)
 
 
 def _has_terminal() -> bool:

@@ -357,3 +357,18 @@ def test_sighup_ends_the_program_only_if_its_terminal_has_closed(start, case, st
             window.close()
         parent.process.terminate()
         assert parent.ends() == status
+
+
+def test_a_terminal_that_closes_just_after_its_sighup_ends_the_process():
+    program = """
+import signal, time
+from orbit_lite._system import signals
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+answers = iter([True, True])  # at the start, and at the signal
+signals._has_terminal = lambda: next(answers, False)
+with signals.surviving_hang_up():
+    signal.raise_signal(signal.SIGHUP)
+    for _ in range(300):
+        time.sleep(0.1)
+"""
+    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == -signal.SIGHUP
