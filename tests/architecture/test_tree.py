@@ -18,6 +18,8 @@ CROSS_CUTTING = {
     "interop/js",
     "interop/tonic",
     "interop/toolchains",
+    "interop/toolchains/conformance",
+    "interop/web",
     "raft/processes",
     "release",
     "rpc/web",
