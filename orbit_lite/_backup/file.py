@@ -50,7 +50,7 @@ from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.storage.database import STATES
 from orbit_lite.storage.files import as_store_failure
-from orbit_lite.storage.raft_log import create_store
+from orbit_lite.storage.raft_log import SqliteLogStore, create_store
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 from orbit_lite.storage.rows import _dump_entries, _load_entries, dump_snapshot, load_snapshot
 
@@ -141,7 +141,8 @@ def export_snapshot(
             whose state is needed.
     """
     with as_store_failure(Path(file)), replacing(Path(file)) as out:
-        states = states_for_backup(store, store.load().snapshot, machines)
+        snapshot = store._snapshot_meta if isinstance(store, SqliteLogStore) else store.load().snapshot
+        states = states_for_backup(store, snapshot, machines)
         return begin_writing(store, out, through=through, states=states, machines=machines)()
 
 
@@ -197,7 +198,7 @@ def plan_backup(
         now_ms: The Unix time in milliseconds to record in the backup of a running node. With 0, the time of the last
             log entry is recorded.
     """
-    stored = store.load()
+    stored = store._load_between_writes() if isinstance(store, SqliteLogStore) else store.load()
     for name, needed in needed_states(store, stored.snapshot).items():
         there = states[name][0] if name in states else 0
         if there < needed:

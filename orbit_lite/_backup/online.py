@@ -25,6 +25,7 @@ from orbit_lite.raft.pieces import close, size_of
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.raft.transfer import in_thread
 from orbit_lite.rpc import Unavailable
+from orbit_lite.storage.raft_log import SqliteLogStore
 from orbit_proto.orbit import lite
 
 __all__ = ["backup"]
@@ -72,7 +73,10 @@ async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGen
         # Everything applied is durable and committed, but the store may not know that yet.
         through = consensus.applied_index or None
         plan = partial(plan_backup, through=through, states=states, machines=machines, now_ms=unix_ms())
-        report, entries = await consensus.with_store(plan)
+        if isinstance(consensus.store, SqliteLogStore):  # its writes can go on meanwhile
+            report, entries = await in_thread(partial(plan, consensus.store))
+        else:
+            report, entries = await consensus.with_store(plan)
         snapshot: Iterable[bytes] = _snapshot_parts(consensus.store, report.snapshot)
         snapshot_bytes = 0 if report.snapshot is None else report.snapshot.size
         if snapshot_bytes <= _MAX_BUFFERED_SNAPSHOT:

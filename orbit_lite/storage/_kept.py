@@ -20,6 +20,9 @@ from orbit_lite.storage.rows import Damaged, State, load_entry
 _MAX_DROPPED_BYTES: Final = 8 << 20
 #: Most entries that one transaction drops.
 _MAX_DROPPED_ENTRIES: Final = 20_000
+#: The entries, or else the bytes, at which `read_some` stops.
+_BATCH_ENTRIES: Final = 1000
+_BATCH_BYTES: Final = 1 << 20
 
 # Both queries return one row: beside a busy event loop, each row may wait 5 ms for the GIL.
 _LENGTHS: Final = "SELECT group_concat(length(command)) FROM entries WHERE idx BETWEEN ? AND ?"
@@ -79,6 +82,16 @@ def read(connection: sqlite3.Connection, state: State, first: int, last: int, ma
     if first <= state.base:
         raise LookupError(f"entry {first} was dropped")
     last = max(first + 1, _fitting(connection, first, last, max_bytes)[0])
+    return _pack(connection, state, first, last)
+
+
+def read_some(connection: sqlite3.Connection, state: State, first: int) -> Packed:
+    """Read a small batch of log entries from the index `first` on. Raises Damaged."""
+    last, _ = _fitting(connection, first, min(state.last, first + _BATCH_ENTRIES - 1), _BATCH_BYTES)
+    return _pack(connection, state, first, last)
+
+
+def _pack(connection: sqlite3.Connection, state: State, first: int, last: int) -> Packed:
     [(rows,)] = connection.execute(_PACKED, (first, last)).fetchall()
     return Packed(changes.checksum_at(connection, state, first - 1), rows or b"", range(first, last + 1))
 

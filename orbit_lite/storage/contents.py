@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from hashlib import blake2b
 from pathlib import Path
 
 from orbit_lite.model import LogEntry
 from orbit_lite.raft import Stored
-from orbit_lite.storage._kept import first_loaded
+from orbit_lite.storage._kept import first_loaded, read_some, unpack
 from orbit_lite.storage.changes import checksum_at
-from orbit_lite.storage.database import reading
+from orbit_lite.storage.database import Database, reading
 from orbit_lite.storage.rows import Damaged, State, load_entry
-from orbit_lite.storage.snapshots import is_whole, pieces
+from orbit_lite.storage.snapshots import is_whole, pieces, read
 
 __all__ = ["load"]
 
 #: Below the index of every row, so that a row which should not be there is noticed.
 _BEFORE_ALL = -(1 << 63)
+#: Bytes of a snapshot that are read while writes wait.
+_STEP_BYTES = 1 << 20
 
 
 def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
@@ -43,6 +46,41 @@ def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
         entries,
         None if incoming is None else (incoming.meta, incoming.received),
     )
+
+
+def _load_between_writes(database: Database) -> Stored:
+    """Do what `load` does, in short steps between which another thread may write. Ignore an incoming snapshot.
+
+    Raises:
+        StoreCorrupt: The store is damaged, or a write has replaced entries or the snapshot meanwhile.
+        StoreFailed: The store cannot be read.
+    """
+    connection = database.connection
+    entries: list[LogEntry] = []
+    with reading(database.folder):
+        with database.lock:
+            database.check()
+            database._move_tail()
+            state = database.state
+            first = first_loaded(connection, state)
+        while first <= state.last:
+            with database.lock:
+                database.check()
+                packed = read_some(connection, state, first)
+            entries += unpack(packed)
+            first = packed.indices.stop
+            if first > state.last and not packed.rows.endswith(state.last_checksum.hex().upper().encode()):
+                raise Damaged(f"the log does not end with the entry {state.last} that was written")
+        if (held := state.snapshot) is not None:
+            digest = blake2b(digest_size=32)
+            for offset in range(0, held.meta.size, _STEP_BYTES):
+                with database.lock:
+                    database.check()
+                    piece = read(connection, held, offset, _STEP_BYTES)
+                digest.update(piece)
+            if digest.hexdigest() != held.meta.checksum:
+                raise Damaged(f"snapshot {held.meta.index} is not what was written")
+    return Stored(state.hard_state, None if held is None else held.meta, tuple(entries))
 
 
 def _entries(connection: sqlite3.Connection, state: State) -> list[LogEntry]:

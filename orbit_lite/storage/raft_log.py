@@ -26,7 +26,7 @@ from uuid import uuid4
 from orbit_lite._compat import old_calls
 from orbit_lite.errors import ConfigurationError, InternalError
 from orbit_lite.model import LogEntry, NodeId
-from orbit_lite.raft import HardState, SnapshotChunk, SnapshotMeta, Stored
+from orbit_lite.raft import HardState, SnapshotChunk, SnapshotMeta, StoreCorrupt, Stored
 from orbit_lite.raft._members.retention import LogSpace
 from orbit_lite.storage import _kept, changes, contents, snapshots
 from orbit_lite.storage.database import (
@@ -188,6 +188,18 @@ class SqliteLogStore:
             self._database.check()
             self._database._move_tail()
             return contents.load(self.directory, self._database.connection, self._database.state)
+
+    def _load_between_writes(self) -> Stored:
+        """Load the store for a backup, without holding up its writes: a leader whose writes hang steps down."""
+        try:
+            return contents._load_between_writes(self._database)
+        except StoreCorrupt:
+            return self.load()  # it tells damage from a write that has replaced what was being read
+
+    @property
+    def _snapshot_meta(self) -> SnapshotMeta | None:
+        held = self._database.state.snapshot
+        return None if held is None else held.meta
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, size: int) -> bytes:
         with self._database.lock, reading(self.directory):

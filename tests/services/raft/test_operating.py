@@ -10,8 +10,10 @@ import pytest
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
 from orbit_lite.cli.main import main
 from orbit_lite.services import RaftAdminService
-from orbit_lite.storage import MemoryLogStore, SqliteLogStore, contents, export_snapshot, read_backup
+from orbit_lite.storage import MemoryLogStore, SqliteLogStore, _kept, contents, export_snapshot, read_backup
 from orbit_lite.storage._data_dir import KeptName, keep_name
+from orbit_lite.storage.rows import load_entry
+from orbit_lite.testing.log_store_contract import entries_of
 from tests.raft.test_consensus import Ledger
 
 A, B, C = map(NodeId, "abc")
@@ -134,6 +136,26 @@ async def test_a_backup_in_a_thread_has_every_acknowledged_write_while_writes_go
                 await asyncio.to_thread(export_snapshot, a.store, tmp_path / "backup", through=a.applied_index)
             await writes
             assert read_backup(tmp_path / "backup").through >= acknowledged
+
+
+@pytest.mark.parametrize("written_index", [1002, 900], ids=["appends", "replaces uncommitted entries"])
+def test_a_store_takes_a_write_while_a_backup_checks_its_entries(tmp_path, monkeypatch, written_index):
+    with SqliteLogStore.open(tmp_path / "store") as store:
+        store.save(entries=entries_of(1, *[1] * 1001))
+        writer = threading.Thread(target=store.save, kwargs={"entries": entries_of(written_index, 2)})
+
+        def load_beside_a_write(row, before):
+            if writer.ident is None:
+                writer.start()
+                writer.join(10)
+                assert not writer.is_alive()
+            return load_entry(row, before)
+
+        for module in (contents, _kept):
+            monkeypatch.setattr(module, "load_entry", load_beside_a_write)
+        export_snapshot(store, tmp_path / "backup", through=written_index - 1)
+        assert store.load().entries[-1].term == 2
+    assert read_backup(tmp_path / "backup").entries == written_index - 1
 
 
 async def test_a_plain_server_shows_its_status_and_names_the_calls_for_changes(member, table, command, tmp_path):
