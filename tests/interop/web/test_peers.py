@@ -226,6 +226,29 @@ def test_an_https_address_reaches_fetch_although_pyodide_has_no_tls(in_pyodide):
             try:
                 await ProbeStub(channel).get(Request())
             except OrbitError as error:
-                result = str(error)
+                result = f"{type(error).__name__}: {error}"
     """)
+    assert text.startswith("ConnectionLost: ")
     assert "Failed to fetch" in text  # this server has no TLS
+
+
+def test_pyodide_refuses_a_proxy_which_fetch_would_ignore(in_pyodide):
+    name = in_pyodide("""
+        try:
+            async with Channel.from_url(url, proxy=url.removeprefix("grpc-web+").removesuffix("/rpc")) as channel:
+                await channel.connect()
+        except Exception as error:
+            result = type(error).__name__
+    """)
+    assert name == "ConfigurationError"
+
+
+def test_a_native_address_in_pyodide_says_which_address_to_use(in_pyodide):
+    text = in_pyodide("""
+        try:
+            async with Channel.from_url(url.removeprefix("grpc-web+").removesuffix("/rpc")) as channel:
+                await ProbeStub(channel).get(Request())
+        except OrbitError as error:
+            result = str(error)
+    """)
+    assert "grpc-web+http" in text
