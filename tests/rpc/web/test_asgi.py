@@ -296,6 +296,16 @@ async def test_it_is_mounted_in_fastapi_behind_middleware_that_reads_the_body():
         assert await ask(channel) == "hi"
 
 
+async def test_a_page_gets_its_error_although_cors_middleware_exposes_other_headers():
+    cors = pytest.importorskip("starlette.middleware.cors").CORSMiddleware
+    app = cors(AsgiServer([Shop()]), allow_origins=[PAGE], expose_headers=["x-request-id"])
+    request = frame(StringValue("fail"))
+    assert b"grpc-status: 5" in (await post(app, request, WEB, origin=PAGE))[2]
+    for server, site in (app, "same-origin"), (AsgiServer([Shop()], origins=[PAGE]), "cross-site"):
+        _, headers, _ = await post(server, request, WEB, origin=PAGE, sec_fetch_site=site)
+        assert headers["grpc-status"] == "5"
+
+
 def test_it_serves_one_loop_and_one_lifespan_after_the_other():
     shop = Shop()
     app = AsgiServer([shop])
@@ -308,7 +318,7 @@ def test_it_serves_one_loop_and_one_lifespan_after_the_other():
         assert (await post(app, b'"wait"', connect_timeout_ms="10"))[0] == 504
         request = Scripted(app, JSON, CALL, b'"wait"')
         await until(lambda: app.in_flight)
-        assert b"another event loop" in (await asyncio.to_thread(asyncio.run, post(app)))[2]
+        assert b"with TestClient" in (await asyncio.to_thread(asyncio.run, post(app)))[2]
         await events.put({"type": "lifespan.shutdown"})
         await asyncio.gather(lifespan, request.task)
         assert b"shutting down" in request.body

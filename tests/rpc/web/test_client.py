@@ -141,6 +141,14 @@ async def test_calls_in_a_row_share_a_socket_which_closes_when_it_is_idle(shop, 
     assert await ask(channel) == "hi"
 
 
+async def test_a_socket_that_gunicorn_is_about_to_close_is_not_used_again(shop, channel):
+    await ask(channel)
+    await until(lambda: channel._connection._idle)
+    channel._connection._idle[0]._idle_since -= 1.7
+    await ask(channel)
+    assert len({call.peer.port for call in shop.calls}) == 2
+
+
 async def test_calls_beyond_the_limit_wait_for_a_socket(shop, host, channel, monkeypatch):
     monkeypatch.setattr(connection, "MAX_POSTERS", 3)
     calls = [asyncio.create_task(ask(channel, "wait")) for _ in range(9)]

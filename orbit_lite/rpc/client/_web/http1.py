@@ -17,9 +17,9 @@ from orbit_lite.rpc.link.sockets import disconnect, has_unread, last_words, peer
 from orbit_lite.rpc.wire._grpc_web import MAX_HEADERS
 from orbit_lite.rpc.wire.metadata import Headers
 
-#: Seconds for which an idle socket is used again. uvicorn and Node close it after 5, perhaps while a request is on
-#: its way. Then nobody knows whether the call has run.
-MAX_IDLE = 4.0
+#: Seconds for which an idle socket is used again. gunicorn closes it after 2, perhaps while a request is on its way.
+#: Then nobody knows whether the call has run.
+MAX_IDLE = 1.5
 #: Seconds for which a new socket is given to a call even if it has failed. So a server that drops each socket fails
 #: calls, and is not dialled without end.
 _NEW = 1.0

@@ -21,7 +21,7 @@ from orbit_lite.rpc.server._web.responses import Receive, Send, answer, checked_
 from orbit_lite.rpc.server.routes import Route, Servable
 from orbit_lite.rpc.server.serving import Server
 from orbit_lite.rpc.wire._json import as_json
-from orbit_lite.rpc.wire._web_forms import Connect, ConnectUnary, Form, forms_of
+from orbit_lite.rpc.wire._web_forms import Connect, ConnectUnary, Form, GrpcWeb, forms_of
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA, StatusReply
 from orbit_lite.rpc.wire.headers import CONTENT_TYPE, HttpRefusal, RequestHead, trailer_headers
 from orbit_lite.rpc.wire.metadata import Headers
@@ -130,7 +130,8 @@ class AsgiServer(Server):
         """Move the timers to the running loop. Test clients make a loop for each request."""
         loop = asyncio.get_running_loop()
         if any(task.get_loop() is not loop and not task.get_loop().is_closed() for task in list(self._calls)):
-            raise HttpRefusal(503, "this AsgiServer has calls on another event loop; make one for each loop")
+            advice = "make one for each loop, or in a test share a loop by `with TestClient(app) as client`"
+            raise HttpRefusal(503, f"this AsgiServer has calls on another event loop; {advice}")
         if self._loop is not None:
             self._expiry = None
             self.queue.close()
@@ -161,6 +162,9 @@ class AsgiServer(Server):
         form = self._forms.get(content_type)
         if form is None:
             raise HttpRefusal(415, f"the content-type must be one of {', '.join(self._forms)}")
+        is_cross_origin = "origin" in headers and headers.get("sec-fetch-site") != "same-origin"
+        if form is GrpcWeb and is_cross_origin and self._origin_of(headers) is None:
+            form = Form  # puts each status in the body, since CORS middleware may hide our headers from the page
         path = _method_path(scope)
         route = self._routes.get(path)
         if issubclass(form, Connect):
