@@ -20,7 +20,7 @@ from orbit_lite._runtime.pauses import compile_early
 from orbit_lite._system.listening import create_server
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.rpc import Server, ServerApp
+from orbit_lite.rpc import Server, ServerApp, Unauthenticated
 from orbit_lite.rpc.server._http1.port import HttpPort
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.health import GrpcHealthService, HealthState, ServingStatus
@@ -112,7 +112,9 @@ class Serving:
                 tracing=app.tracing,
             )
         )
-        probes = None if credentials is None else await self._open(Server([_OnlyHealth(health)]))
+        probes = None
+        if credentials is not None:
+            probes = await self._open(Server(map(_OnlyMethods, services), guard=_refuse_all_but_health))
         watch = LoopWatch()
         if self._http is not None:
             await self._start_http(server, self._http, partial(_samples, server, watch))
@@ -185,14 +187,20 @@ class Serving:
             _log.warning("%d calls were cancelled: they outlasted --drain-timeout", cancelled)
 
 
-class _OnlyHealth:
-    """The health methods of a service, which may have other methods, too."""
+class _OnlyMethods:
+    """The methods of a service without its background tasks, which a second server's drain would cancel too early."""
 
     def __init__(self, service: Servable) -> None:
         self._service = service
 
     def __mapping__(self) -> Mapping[str, Any]:
-        return {path: handler for path, handler in self._service.__mapping__().items() if _is_health(path)}
+        return self._service.__mapping__()
+
+
+def _refuse_all_but_health(call: Any) -> None:
+    """Guard the server for callers without TLS."""
+    if not _is_health(call.method.path):
+        raise Unauthenticated("this server needs TLS, except for health checks: begin its address with https://")
 
 
 def _is_health(path: str) -> bool:

@@ -75,7 +75,10 @@ KEY_HINT = "a key that is no text needs --key-kind"
 def _hint(error: OrbitError) -> str:
     """Return a hint that tells the user how to fix an error, or "" if there is none."""
     if isinstance(error, ConnectError) and _is_tls(error):
-        return "TLS failed: give a current file of this cluster with --cluster-file, or use http:// if it has no TLS"
+        return (
+            "TLS failed: give a current file of this cluster with --cluster-file, or use http:// if it has no TLS. "
+            "For a server outside a cluster, name its CA's file in the variable SSL_CERT_FILE"
+        )
     if getattr(error, "leader", error) is None:
         return "no node leads; `orbit-lite health` says why"
     if isinstance(error, ConfigurationError) and "there is no store" in error.message:

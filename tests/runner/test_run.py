@@ -349,9 +349,10 @@ def test_with_roots_both_ports_demand_a_certificate_and_only_health_works_withou
     assert command.do("who", ssl=trusting(authority, client)) == "spiffe://test/someone"
     assert "done" in command.http("/till.Till/Do", "x", trusting(authority, client))[0]
     assert command.health() == "SERVING"
-    for context in (trusting(authority), None):
-        with pytest.raises(OrbitError):
-            command.do("", ssl=context)
+    with pytest.raises(OrbitError):
+        command.do("", ssl=trusting(authority))
+    with pytest.raises(Unauthenticated, match="needs TLS"):
+        command.do("")
     with pytest.raises((ssl.SSLError, ConnectionError, RuntimeError)):  # the last is how PyPy reports a reset
         command.http("/till.Till/Do", "x", trusting(authority))
 
