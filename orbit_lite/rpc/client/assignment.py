@@ -113,6 +113,8 @@ class Assignment:
     redial: Redial = field(init=False)
     grows_at: float = field(init=False, default=0)
     """After `take` has returned a slot with fewer calls than this, the caller need not ask `dial_due`."""
+    _calls: int = field(init=False, default=0)
+    """The sum of the slots' calls. A balancer asks for it for each call."""
     _review_at: float = field(init=False, default=-inf)
     """Before this time no connection gets too old or too idle, so `take` need not look for such connections."""
     _fewest: int = field(init=False, default=0)
@@ -169,6 +171,7 @@ class Assignment:
             return self._assign(now, None)
         self._freed = None
         slot.calls += 1
+        self._calls += 1
         return slot
 
     take_only = take  # a released name
@@ -192,6 +195,7 @@ class Assignment:
         to close (`closing`), or a connection to dial (`dial_due`).
         """
         slot.calls -= 1
+        self._calls -= 1
         slot.last_used = now
         if not (self.waiting or slot.is_retiring or now >= slot.retires) and not slot.connection.has_left:
             if slot.calls <= self._fewest and slot.calls < slot.limit:
@@ -301,7 +305,7 @@ class Assignment:
     @property
     def open_calls(self) -> int:
         """Number of calls on all connections."""
-        return sum(slot.calls for slot in self.slots)
+        return self._calls if self.slots else 0  # a closed endpoint drops its slots before their calls end
 
     # ------------------------------------------------------------ decisions
 
@@ -325,6 +329,7 @@ class Assignment:
         if avoid is None:
             self._fewest = fewest
         best.calls += 1
+        self._calls += 1
         best.last_used = now
         return best
 

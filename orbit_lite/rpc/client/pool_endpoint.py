@@ -164,10 +164,7 @@ class PoolEndpoint:
     @property
     def open_calls(self) -> int:
         """Number of calls that have a connection or wait for one."""
-        calls = len(self._line) + len(self.admission.line)
-        for slot in self.assignment.slots:  # faster than `sum`, and balancers ask for each call
-            calls += slot.calls
-        return calls
+        return len(self._line) + len(self.admission.line) + self.assignment.open_calls
 
     def claim_loop(self) -> None:
         """Prepare the endpoint for the running event loop. Raises ConfigurationError if another open loop uses it."""
