@@ -80,6 +80,7 @@ SEVERAL = {
     "rpc.Poster": ("Http1Socket", "Fetch"),
     "rpc.Scope": ("CallContext", "ServerCall"),
     "rpc.Sender": ("Channel", "PooledChannel"),
+    "rpc._UnaryCaller": ("Channel", "_PooledCaller"),
     "rpc.TlsCredentials": ("FixedCredentials", "ClusterCredentials"),
     "security.CertificateSource": ("Certificates", "_Certificates"),
     "services.Located": ("EtcdDirectory", "RemoteDirectory"),

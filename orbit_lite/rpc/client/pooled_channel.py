@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
 from math import inf
@@ -243,7 +243,18 @@ class _PooledCaller:
         stats: the method's statistics. None for a stream, whose duration says nothing about latency.
     """
 
-    __slots__ = ("_channel", "_endpoint", "_is_admitted", "_sent", "_started", "_stats", "at", "slot", "target")
+    __slots__ = (
+        "_channel",
+        "_endpoint",
+        "_is_admitted",
+        "_is_reserved",
+        "_sent",
+        "_started",
+        "_stats",
+        "at",
+        "slot",
+        "target",
+    )
 
     def __init__(
         self, channel: PooledChannel, endpoint: PoolEndpoint, at: float, started: float, stats: MethodStats | None
@@ -255,9 +266,27 @@ class _PooledCaller:
         self._started = self._sent = started  # `_sent`: after the wait for admission
         self._stats = stats
         self.slot: Slot | None = None
+        self._is_reserved = False  # whether the call has its slot, but has not tried to open a stream there
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
 
+    def _catching_up(self, now: float) -> Awaitable[None] | None:
+        endpoint = self._endpoint
+        if self._channel.avoid is not None or (endpoint.admission.is_active and self._is_admitted is None):
+            return None
+        if (slot := endpoint.acquire_at_once(now)) is None:
+            return None
+        if (catching_up := slot.connection._catching_up()) is None:
+            endpoint.release(slot)
+        else:  # the call keeps the slot, so that the calls which wait are spread over the connections
+            self.slot = self._channel.last = slot
+            self._is_reserved = True
+        return catching_up
+
     def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
+        if self._is_reserved and self.slot is not None:
+            exchange = self.slot.connection.open_at_once(headers, data, expires, self.target.max_reply_size)
+            self._is_reserved = exchange is None
+            return exchange
         if self._endpoint.admission.is_active and self._is_admitted is None:
             needs_admission = not is_critical(headers)
             if needs_admission and not self._endpoint.admission.admit_at_once(is_unary=self._stats is not None):
@@ -275,6 +304,9 @@ class _PooledCaller:
         return self
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:
+        if self._is_reserved and self.slot is not None:
+            self._is_reserved = False
+            return await self.slot.connection.open_stream(headers, end=end)
         endpoint, avoid = self._endpoint, self._channel.avoid
         if self.slot is not None:  # the call is being resent
             avoid, self.slot = self.slot, None

@@ -1,7 +1,8 @@
 """Fast path of a unary call: one coroutine from request to reply, for calls without any complication.
 
-It sends the request at once or not at all, and looks at the reply once, when all of it should have arrived. In all
-other cases a ClientCall takes over, so that the rules of a call are written only there.
+It sends the whole request or nothing, and waits before that only for a connection that is behind with reading. It looks
+at the reply once, when all of it should have arrived. In all other cases a ClientCall takes over, so that the rules of
+a call are written only there.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Sender(Protocol):
             status: OK, or INTERNAL if the reply cannot be decoded.
         """
 
-    def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
+    def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> _UnaryCaller:
         """Return a `Caller` for a unary call that cannot finish on the fast path.
 
         A regular `ClientCall` then continues the call. It uses the `Caller` to open streams, and to report how the
@@ -59,6 +60,31 @@ class Sender(Protocol):
             exchange: the request in flight, if the fast path has already sent it. Otherwise None.
             at: when the call's timeout expires, in monotonic seconds.
         """
+
+
+class _UnaryCaller(Sender, Caller, Protocol):
+    """The `Caller` of a unary call. It is also a `Sender`, so that the call can return to the fast path."""
+
+    def _catching_up(self, now: float) -> Awaitable[None] | None:
+        """Return what the call must await if its connection is behind with reading, or else None."""
+
+
+async def _open_after_catch_up(
+    caller: _UnaryCaller, path: str, framed: Framed, metadata: Metadata, at: float
+) -> Exchange | None:
+    """If the call's connection is behind with reading, wait for it, and try `open_at_once` again. Else return None."""
+    catching_up = caller._catching_up(monotonic())
+    if catching_up is None:
+        return None
+    try:
+        await catching_up
+    except BaseException:  # the task was cancelled
+        caller.call_ended(None, None)
+        raise
+    now = monotonic()
+    if now >= at:
+        return None
+    return caller.open_at_once(caller.target.request_headers(path, at - now, metadata), framed, now, at)
 
 
 async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
@@ -82,10 +108,14 @@ async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
     if outer is not None and outer.at < at:
         at, left = outer.at, outer.at - now
     exchange = None
+    framed: Framed = b""
     if FAST and left > 0.0 and not target.interceptors and target.make_call is None:
         try:
             framed = unary.frame(request)
             exchange = sender.open_at_once(target.request_headers(unary.path, left, metadata), framed, now, at)
+            if exchange is None:
+                sender = sender.caller(None, unary, now, now + timeout)
+                exchange = await _open_after_catch_up(sender, unary.path, framed, metadata, at)
         except OrbitError:
             pass  # the ClientCall raises it again, with the details of the call
     try:
@@ -94,7 +124,11 @@ async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
                 sender.caller(None, unary, now, now + timeout), unary.method, metadata, Deadline(at)
             )
             async with call:
-                await call.send_message(request, end=True)
+                if framed:  # the program may have changed `request` during the wait
+                    await call._send_in_turn(framed, end=True)
+                    del framed  # the call holds the request, and drops it when an answer arrives
+                else:
+                    await call.send_message(request, end=True)
                 return await call.recv_message()
         try:
             await exchange

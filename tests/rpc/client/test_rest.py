@@ -1,7 +1,6 @@
 """A connection ends while the client's event loop does not run. The next call dials again, and does not fail."""
 
 import asyncio
-import math
 import socket
 import struct
 import threading
@@ -13,11 +12,12 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 
 import orbit_lite.grpcio as grpc
+from orbit_lite.errors import Executed
 from orbit_lite.fast import FAST
 from orbit_lite.rpc import Channel, ConnectionPool, Server
-from orbit_lite.rpc.link.connection import BUSY_REST
+from orbit_lite.rpc.link.connection import BUSY_REST, Connection
 from orbit_lite.rpc.link.sockets import has_unread
-from orbit_lite.rpc.wire.metadata import NOTHING
+from orbit_lite.rpc.wire.errors import DeadlineExceeded
 
 PATH = "/test.Echo/Call"
 SHAPE = Cardinality.STREAM_STREAM
@@ -29,6 +29,7 @@ class Peer:
     def __init__(self, loop):
         self.loop = loop
         self.calls = 0
+        self.heard = []
         self.server = Server([self])
 
     def __mapping__(self):
@@ -37,6 +38,7 @@ class Peer:
     async def echo(self, call):
         self.calls += 1
         async for message in call:
+            self.heard.append(message.value)
             await call.send_message(message)
 
     def run(self, work):
@@ -115,38 +117,76 @@ def test_a_call_after_a_rest_uses_a_new_connection(peer, kind, how):
     assert peer.calls == 1 + len(rounds)
 
 
-@pytest.mark.no_uvloop
-@pytest.mark.skipif(not FAST, reason="without fast paths, no call is sent at once")
-@pytest.mark.parametrize(
-    ("gaps", "is_rest"),
-    [
-        pytest.param([0.0004] * 200, False, id="a long burst"),
-        pytest.param([0.0004] * 100 + [0.03] + [0.0004] * 100, False, id="a collection in a burst"),
-        pytest.param([0.0004] * 100 + [0.06], True, id="a frozen process in a burst"),
-        pytest.param([0.02] * 3, True, id="computing between calls"),
-        pytest.param([0.0015] * 34, True, id="computing briefly between calls"),
-    ],
-)
-async def test_calls_wait_for_unread_data_after_a_rest_but_not_in_a_burst(peer, monkeypatch, gaps, is_rest):
-    loop = asyncio.get_running_loop()
-    async with Channel("127.0.0.1", peer.server.port) as channel:
+@pytest.fixture(params=["channel", "pool"])
+async def client(request, peer):
+    """A connected channel, and its connection."""
+    async with ConnectionPool() as pool, Channel("127.0.0.1", peer.server.port) as plain:
+        pooled = pool.channel(f"127.0.0.1:{peer.server.port}")
+        channel = plain if request.param == "channel" else pooled
         await ask(channel, "unary", 0)
-        transport = channel._connection.outbox.transport
-        headers = channel.target.request_headers(PATH, 60.0, NOTHING)
+        peer.heard.clear()
+        yield channel, plain._connection or pooled.last.connection
+        assert pooled._endpoint.open_calls == 0
 
-        def is_sent_at_once():
-            return channel.open_at_once(headers, bytes(5), time.monotonic(), math.inf) is not None
 
-        now = loop.time() + 1.0
-        with monkeypatch.context() as patch:
-            patch.setattr(loop, "time", lambda: now)
-            while not is_sent_at_once():  # noqa: ASYNC110  # the clock stands still
-                await asyncio.sleep(0)
-            channel._connection.outbox.flush()
-            while not has_unread(transport):
-                time.sleep(0.001)  # noqa: ASYNC251  # the loop must not read the reply
-            sent = []
-            for gap in gaps:
-                now += gap
-                sent.append(is_sent_at_once())
-    assert sent == [True] * (len(gaps) - 1) + [not is_rest]
+async def fall_behind(connection):
+    """Block the loop until the connection has unread data, and has rested."""
+    connection.ping()
+    connection.outbox.flush()
+    while not has_unread(connection.outbox.transport):
+        time.sleep(0.001)  # noqa: ASYNC251
+    time.sleep(BUSY_REST + 0.02)  # noqa: ASYNC251
+
+
+@pytest.mark.no_uvloop
+@pytest.mark.skipif(not FAST, reason="without fast paths, every call opens a stream")
+async def test_calls_that_waited_for_unread_data_take_the_fast_path_in_order(peer, client, monkeypatch):
+    channel, connection = client
+    monkeypatch.delattr(Connection, "open_stream")
+    texts = [str(number) for number in range(50)]
+    calls = [channel.unary_unary(PATH, StringValue(text), StringValue) for text in texts]
+    await asyncio.gather(fall_behind(connection), *calls)
+    assert peer.heard == texts
+
+
+@pytest.mark.no_uvloop
+async def test_a_call_that_expires_or_is_cancelled_while_data_is_unread_is_not_sent(peer, client):
+    channel, connection = client
+
+    async def interfere():
+        cancelled.cancel()
+        time.sleep(0.05)  # noqa: ASYNC251
+
+    blocking = asyncio.create_task(fall_behind(connection))
+    cancelled = asyncio.create_task(channel.unary_unary(PATH, StringValue("cancelled"), StringValue))
+    late = asyncio.create_task(channel.unary_unary(PATH, StringValue("late"), StringValue, timeout=0.02))
+    await asyncio.gather(blocking, interfere(), ask(channel, "unary", 0))
+    with pytest.raises(DeadlineExceeded) as caught:
+        await late
+    assert caught.value.executed is Executed.NO
+    assert cancelled.cancelled()
+    assert peer.heard == ["hello"]
+
+
+@pytest.mark.no_uvloop
+async def test_a_long_burst_notices_a_goaway_and_sends_each_request_as_it_was(peer, client, monkeypatch):
+    channel, connection = client
+    loop = asyncio.get_running_loop()
+    request = StringValue()
+    start = loop.time()
+    open_streams = []
+
+    async def call(number):
+        if number == 1:
+            peer.run(peer.end_connection("going away"))
+            while not has_unread(connection.outbox.transport):
+                time.sleep(0.001)  # noqa: ASYNC251
+        monkeypatch.setattr(loop, "time", lambda: start + number * 0.0008)
+        open_streams.append(len(connection.streams))
+        request.value = str(number)
+        return int((await channel.unary_unary(PATH, request, StringValue)).value)
+
+    burst = asyncio.gather(*map(call, range(90)))
+    loop.call_soon(monkeypatch.undo)
+    assert await burst == list(range(90))
+    assert max(open_streams) <= BUSY_REST / 0.0008 + 2
