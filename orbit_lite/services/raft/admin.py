@@ -137,7 +137,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         self._consensus = consensus
         self._allow_remote = allow_remote
         self._backup = backup
-        self._add: AddNode = add or consensus.add_node
+        self._add = add
         self._removed = removed
         self._addresses = addresses
         self._erase = erase
@@ -190,7 +190,8 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
     async def add_node(self, add_node_request: lite.AddNodeRequest) -> lite.AddNodeResponse:
         node_id = NodeId.parse(add_node_request.node_id)
         learner = add_node_request.learner
-        await self._as_leader(self._add, node_id, add_node_request.address, learner=learner)
+        add: AddNode = self._add or self._consensus.add_node
+        await self._as_leader(add, node_id, add_node_request.address, learner=learner)
         return lite.AddNodeResponse()
 
     async def promote_node(self, promote_node_request: lite.PromoteNodeRequest) -> lite.PromoteNodeResponse:
