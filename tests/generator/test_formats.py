@@ -167,14 +167,14 @@ def test_two_packages_with_one_message_each_use_their_own_extensions(make):
         assert encode(from_json(cls, document)) == encode(from_text(cls, to_text(decode(cls, data)))) == data
 
 
-def test_an_option_whose_number_two_packages_use_stays_unknown_with_one_warning(make, caplog):
+def test_an_option_whose_number_two_packages_use_stays_unknown_with_one_warning(make):
     schema = """syntax = 'proto3'; package rivals; import 'google/protobuf/descriptor.proto';
         extend google.protobuf.MessageOptions {{ int32 {0} = 77001; }}
         message M {{ option ({0}) = 1; option deprecated = true; }}"""
     options, _ = (options_of(make(schema.format(name)).module("rivals").M) for name in "ab")
-    assert to_json(options) == {"deprecated": True}
+    with pytest.warns(RuntimeWarning, match=r"\[rivals.a\] and \[rivals.b\]"):  # a second warning would be an error
+        assert to_json(options) == {"deprecated": True}
     assert to_text(options, unknown_fields=True) == "deprecated: true\n77001: 1\n"
-    assert caplog.text.count("[rivals.a] and [rivals.b]") == 1
 
 
 def test_a_broken_extension_is_an_error(transit):

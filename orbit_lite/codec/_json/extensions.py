@@ -6,7 +6,7 @@ A generated class has the extensions whose modules are imported. A class of a De
 from __future__ import annotations
 
 import dataclasses
-import logging
+import warnings
 from collections.abc import Callable, Mapping
 from functools import cached_property, lru_cache
 from itertools import takewhile
@@ -91,9 +91,8 @@ def _choose_extensions(cls: Any, candidates: tuple[KnownExtension, ...]) -> Mapp
 
 @lru_cache(maxsize=256)
 def _warn_once_of_rivals(first: str, second: str, number: int) -> None:
-    logging.getLogger("orbit_lite.codec").warning(
-        "%s and %s both have the number %d, so JSON and text treat it as an unknown field", first, second, number
-    )
+    text = f"{first} and {second} both have the number {number}, so JSON and text treat it as an unknown field"
+    warnings.warn(text, RuntimeWarning, stacklevel=1)
 
 
 def read_extensions(cls: Any, unknown: bytes, limits: CodecLimits) -> tuple[list[tuple[FieldPlan, Any]], bytes]:
