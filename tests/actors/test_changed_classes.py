@@ -220,6 +220,7 @@ EUROS, CENTS = sale("euros"), sale("cents")
 @given(changes(), st.booleans())
 @example(Change(EUROS(5), CENTS(500), (renaming("euros", "cents"),), after=int), False)
 @example(Change(EUROS(5), CENTS(0), is_lossy=True), True)
+@pytest.mark.slow
 def test_a_value_keeps_its_meaning_in_every_place_or_the_check_says_so(change, has_stamps):
     seen, reported = run(deploy(change, has_stamps=has_stamps))
     if change.is_lossy:  # a state or item keeps the old field, so an upgrade can still follow

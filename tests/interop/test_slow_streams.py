@@ -91,6 +91,7 @@ async def test_unread_streams_block_only_themselves_and_lose_nothing(client, ser
 
 
 @pytest.mark.parametrize("server", ["ours", "drop-in"])
+@pytest.mark.slow
 async def test_grpcio_learns_which_setting_has_ended_its_stream(server, caplog):
     async def read(call):
         return [row async for row in call]

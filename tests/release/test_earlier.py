@@ -150,7 +150,7 @@ def format_of(folder):
         return database.execute("PRAGMA user_version").fetchall()[0][0]
 
 
-@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=[pytest.mark.slow, pytest.mark.gate])])
+@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("commit", LATER)
 async def test_the_file_of_a_release_gains_rows_and_loses_nothing(commit, is_killed, files_of):
     folder = files_of(commit) / "bank"

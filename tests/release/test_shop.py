@@ -185,8 +185,7 @@ async def test_a_lone_node_goes_on(commit, files):
 
 
 @pytest.mark.slow
-@pytest.mark.gate
-@pytest.mark.parametrize("source", ["shop", "shop.backup", "shop.backups"])
+@pytest.mark.parametrize("source", [pytest.param("shop", marks=pytest.mark.gate), "shop.backup", "shop.backups"])
 async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_their_files(source, commit, files):
     folder = files / source
     if source != "shop":
@@ -224,7 +223,8 @@ async def test_a_postgresql_schema_goes_on(commit, files, postgres):
         await check_all(node, commit)
 
 
-@pytest.mark.parametrize("commit", WITH_OFFICE)
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", [*WITH_OFFICE[:-1], pytest.param(WITH_OFFICE[-1], marks=pytest.mark.gate)])
 @pytest.mark.usefixtures("files")
 async def test_a_cluster_on_postgresql_alone_goes_on(commit, files_of, postgres):
     url = await load_dump(files_of(commit, "cluster"), postgres)

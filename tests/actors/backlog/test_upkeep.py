@@ -146,6 +146,7 @@ def in_memory(cluster):
 
 @pytest.mark.parametrize(("method", "runs"), [("buy", 100), ("buy", 1_000), ("work", 100)])
 @virtual_time
+@pytest.mark.slow
 async def test_upkeep_does_not_grow_with_the_waiting_runs(node, method, runs):
     await launch(node, method, range(runs))
     await asyncio.sleep(100)
@@ -275,6 +276,7 @@ async def test_launches_get_the_same_share_of_a_fast_and_a_slow_node(node, secon
 
 @pytest.mark.parametrize("method", ["buy", "fetch"], ids=["steps wait", "their calls wait"])
 @virtual_time
+@pytest.mark.slow
 async def test_a_backlog_slows_only_the_launches_of_its_own_type(node, method):
     await launch(node, "work", range(120), Return)  # many runs are no backlog
     await launch(node, method, range(120))

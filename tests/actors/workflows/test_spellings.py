@@ -160,6 +160,7 @@ def test_a_step_that_fails_raises_the_cancellation_as_on_plain_asyncio(cause, ho
 
 @pytest.mark.parametrize(("ending", "expected"), [("raise", ["refund", "apologize", "close"]), ("pass", ["close"])])
 @pytest.mark.parametrize("cause", CAUSES)
+@pytest.mark.slow
 def test_after_a_step_that_returns_a_handler_is_cleanup_if_it_raises(cause, ending, expected):
     for clause in CLAUSES:
         assert on_engine(handling(clause, ending), cause, returns_nothing) == expected, clause

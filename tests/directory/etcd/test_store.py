@@ -124,6 +124,7 @@ async def test_no_update_is_lost_and_a_follower_sees_each_in_order(connect):
         assert [(entry.key, entry.value) for entry in listed] == [("count", b"40")]
 
 
+@pytest.mark.slow
 async def test_a_lease_that_is_not_renewed_takes_its_keys_with_it(connect):
     holder, follower = await connect(), await connect(lease=8)
     short, long = await holder.grant(3), await holder.grant(600)

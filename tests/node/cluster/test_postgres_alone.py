@@ -162,6 +162,7 @@ class Ticket:
 
 
 @pytest.mark.usefixtures("postgres")
+@pytest.mark.slow
 async def test_a_standby_that_has_lost_a_member_and_its_commits_never_gives_an_actor_two_nodes(start):
     async def draw(node, key):
         while len(late[key]) < 10:

@@ -73,6 +73,7 @@ async def begin_drain(node):
     return draining
 
 
+@pytest.mark.slow
 async def test_the_only_node_saves_launches_while_it_waits_for_a_step(work, settings):
     async with OrbitNode(**settings) as node, OrbitClient(node.url) as client:
         await work.launch_long(node)
