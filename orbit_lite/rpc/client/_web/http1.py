@@ -26,7 +26,7 @@ _NEW = 1.0
 #: The head of a SETTINGS or GOAWAY frame, with which a server of HTTP/2 begins.
 _HTTP2 = re.compile(rb"\0..[\4\7]\0{5}", re.DOTALL)
 _ADVICE = "remove grpc-web+ from the address"
-#: Tells h11 what kind of response to expect.
+#: h11 reads a final response without knowing of a request, which is cheaper. An interim response needs a request.
 _ANY_POST = h11.Request(method="POST", target="/", headers=[("host", "any")])
 
 
@@ -53,6 +53,7 @@ class Http1Socket(asyncio.BufferedProtocol):
         self._idle_since = self._loop.time()
         self._flow: ClientFlow | None = None
         self._parser: h11.Connection
+        self._is_first_read = True  # of the current response
         self._has_received = False
         self._is_writing = False
         #: Why the socket takes no more requests, if so.
@@ -71,7 +72,7 @@ class Http1Socket(asyncio.BufferedProtocol):
         self._flow = flow
         self._transport.write(b"%b%d\r\n\r\n%b" % (_request_head(self._prefix, head), len(body), body))
         self._parser = h11.Connection(h11.CLIENT, MAX_HEADERS)
-        self._parser.send(_ANY_POST)
+        self._is_first_read = True
 
     def set_reading(self, is_reading: bool) -> None:
         if self.problem is not None:
@@ -137,6 +138,9 @@ class Http1Socket(asyncio.BufferedProtocol):
         self._fail(reason)
 
     def _parse(self, data: bytes) -> None:
+        if self._is_first_read and not data.startswith(b"HTTP/1.1 200"):
+            self._parser.send(_ANY_POST)
+        self._is_first_read = False
         self._parser.receive_data(data)
         while (flow := self._flow) is not None:
             event = self._parser.next_event()
