@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 
@@ -71,18 +71,36 @@ EXPECTATIONS = (
 
 def expectations(run: Run) -> Iterator[Step]:
     contenders = run.of_kind(OURS)
-    measured = partial(unary.measured, run, SCENARIO, contenders=contenders)
-    yield from measured(TINY, "tiny", IN_FLIGHT)
+    for contender in contenders:
+        yield f"{SCENARIO}: {TINY} and {POOL}, {contender.name}", partial(measure_channel_and_pool, run, contender)
     for repeat, contender in run.interleaved(contenders):
         yield f"{SCENARIO}: {PACED}", partial(measure_latency, run, contender, repeat)
     for repeat, contender in run.interleaved(contenders):
         yield f"{SCENARIO}: {STREAM}", partial(stream.measure, run, contender, repeat, SCENARIO, STREAM)
-    yield from measured(POOL, "tiny", POOL_SIZE * IN_FLIGHT, connections=POOL_SIZE, pooled=True)
-    yield from measured(KILOBYTE, "payload", IN_FLIGHT, size=1024)
+    yield from unary.measured(run, SCENARIO, KILOBYTE, "payload", IN_FLIGHT, size=1024, contenders=contenders)
     count = memory.QUICK_COUNT if run.quick else memory.COUNT
     for contender in contenders:
         yield f"{SCENARIO}: memory", partial(memory.connections, run, contender, count, SCENARIO)
     yield f"{SCENARIO}: {IDLE}", partial(measure_idle, run, contenders)
+
+
+def measure_channel_and_pool(run: Run, contender: Contender) -> None:
+    """Measure a channel and a pool in turns, so that a change in the machine's speed affects both.
+
+    Each has its own processes, because PyPy compiles for the work that it sees first. The connections stay open between
+    rounds, because the start of a pool takes PyPy longer than a short warm-up.
+    """
+    single = run.pair(contender)
+    with Pair(contender) as pooled, closing(single), closing(pooled):
+        single.connect()
+        pooled.connect(POOL_SIZE, pool=POOL_SIZE * IN_FLIGHT)
+        unary.ramp_up(pooled, "tiny", POOL_SIZE * IN_FLIGHT, POOL_SIZE)
+        cases = [(TINY, single, 1), (POOL, pooled, POOL_SIZE)]
+        for _, pair, connections in cases:
+            run.warm_until_steady(contender, partial(pair.run, "tiny", connections * IN_FLIGHT))
+        for case, pair, connections in cases * run.repeats:
+            run.results.add(SCENARIO, case, contender.name, pair.run("tiny", connections * IN_FLIGHT, run.seconds))
+            pair.expect(connections)
 
 
 def measure_latency(run: Run, contender: Contender, repeat: int) -> None:

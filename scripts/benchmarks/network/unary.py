@@ -51,21 +51,18 @@ def measured(
     *,
     size: int = 0,
     connections: int = 1,
-    pooled: bool = False,
     contenders: Sequence[Contender] | None = None,
 ) -> Iterator[Step]:
     """Yield the steps that measure one case, by default for all contenders."""
 
     def measure(contender: Contender, repeat: int) -> None:
         pair = run.pair(contender)
-        pair.connect(connections, pool=in_flight if pooled else None)
+        pair.connect(connections)
         try:
             if repeat == 0:
                 run.warm_until_steady(contender, partial(pair.run, work, in_flight, size=size))
             else:
                 pair.run(work, in_flight, run.seconds / 5, size)
-            if pooled:
-                ramp_up(pair, work, in_flight, connections)
             found = pair.run(work, in_flight, run.seconds, size)
             pair.expect(connections)
         finally:
