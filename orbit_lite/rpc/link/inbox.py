@@ -51,7 +51,7 @@ class Inbox:
         self._h2 = h2
         self._outbox = outbox
         self._reader = FrameReader(h2)
-        self._woken: list[Wakeup] = []
+        self._woken: list[Wakeup] | None = None  # an idle connection keeps no list
         self._more: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -72,7 +72,7 @@ class Inbox:
             connection.close("internal error while reading", ErrorCode.INTERNAL_ERROR)
         finally:
             if woken := self._woken:
-                self._woken, outbox.is_answering = [], len(woken) > 1  # what several tasks send is still collected
+                self._woken, outbox.is_answering = None, len(woken) > 1  # what several tasks send is still collected
                 fire_all(woken, self._loop)
             outbox.is_reading = outbox.is_answering = False
         if self._h2.has_output:
@@ -93,6 +93,8 @@ class Inbox:
         event loop's next iteration.
         """
         if self._outbox.is_answering:
+            if self._woken is None:
+                self._woken = []
             self._woken += waiters
         else:
             for waiter in waiters:
