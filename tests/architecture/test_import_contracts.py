@@ -323,6 +323,17 @@ SHELLS = {
     "orbit_lite.rpc.server.workers",
     "orbit_lite.rpc.tls",
     "orbit_lite.rpc.tracing",
+    "orbit_lite.rpc.client._web.connection",
+    "orbit_lite.rpc.client._web.fetch",
+    "orbit_lite.rpc.client._web.flow",
+    "orbit_lite.rpc.client._web.http1",
+    "orbit_lite.rpc.link._carrier",
+    "orbit_lite.rpc.server._app",
+    "orbit_lite.rpc.server._http1.connection",
+    "orbit_lite.rpc.server._http1.port",
+    "orbit_lite.rpc.server._web.asgi",
+    "orbit_lite.rpc.server._web.flow",
+    "orbit_lite.rpc.server._web.responses",
 }
 # Pure modules that name a class of a shell in their annotations, and do not import it at run time.
 ANNOTATIONS = {
