@@ -266,6 +266,52 @@ async def test_an_address_of_the_wrong_kind_says_what_to_write(scheme):
                     await ask(channel)
 
 
+@pytest.mark.parametrize("prefix", ["", "/api"])
+@pytest.mark.parametrize(
+    ("has_files", "http", "status"), [(False, 404, Status.UNIMPLEMENTED), (True, 405, Status.UNKNOWN)]
+)
+async def test_a_wrong_prefix_shows_the_url_and_says_what_to_check(prefix, has_files, http, status, tmp_path):
+    app = pytest.importorskip("fastapi").FastAPI()
+    app.mount("/rpc", AsgiServer([Shop()]))
+    if has_files:
+        app.mount("/", pytest.importorskip("fastapi.staticfiles").StaticFiles(directory=tmp_path))
+    async with hosted(app) as host, Channel.from_url(host.url + prefix) as channel:
+        with pytest.raises(OrbitError, match=f"HTTP status {http} .* check that .* prefix") as caught:
+            await ask(channel)
+    assert f"POST http://127.0.0.1:{host.port}{prefix}{CALL}" in caught.value.message
+    assert caught.value.code is status
+
+
+def demanding_context():
+    """Return a server's context that demands a certificate, and trusts none."""
+    context = server_context()
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context
+
+
+@pytest.mark.parametrize(("has_certificate", "alert"), [(False, "certificate required"), (True, "unknown ca")])
+async def test_an_alert_about_the_certificate_fails_the_call_as_not_executed(has_certificate, alert):
+    context = client_context(PEM)
+    if has_certificate:
+        context.load_cert_chain(PEM)
+    async with Server([Shop()]) as server:  # unlike asyncio's TLS, it sends its alerts
+        await server.start("127.0.0.1", 0, ssl=demanding_context())
+        async with Channel.from_url(f"grpc-web+https://localhost:{server.port}", ssl=context) as channel:
+            with pytest.raises(OrbitError, match=f"cannot connect: .*{alert}") as caught:
+                await ask(channel)
+    assert "HTTP/2" not in caught.value.message
+    assert (caught.value.code, caught.value.executed) == (Status.UNAVAILABLE, Executed.NO)
+
+
+async def test_a_server_that_refuses_without_an_alert_makes_the_certificate_a_suspect():
+    async with (
+        hosted(AsgiServer([Shop()]), ssl=demanding_context()) as host,
+        Channel.from_url(host.url, ssl=client_context(PEM)) as channel,
+    ):
+        with pytest.raises(OrbitError, match="certificate"):
+            await ask(channel)
+
+
 def test_a_native_address_on_a_loop_without_sockets_names_grpc_web():
     class WithoutSockets(asyncio.SelectorEventLoop):
         create_connection = asyncio.AbstractEventLoop.create_connection
@@ -309,9 +355,9 @@ async def test_a_server_may_close_after_each_response(start):
     [
         (b"", Status.UNAVAILABLE, "closed the connection"),
         (b"SSH-2.0\r\n\r\n", Status.UNAVAILABLE, "broke the HTTP/1.1 protocol"),
-        (b"HTTP/1.1 502 Bad Gateway\r\n\r\n<html>", Status.UNAVAILABLE, "HTTP status 502"),
+        (b"HTTP/1.1 502 Bad Gateway\r\n\r\n<html>", Status.UNAVAILABLE, r"HTTP status 502 .*/Call \("),
         (b"HTTP/1.1 307 Moved\r\nlocation: /a\r\n\r\n", Status.UNKNOWN, "HTTP status 307"),
-        (b"HTTP/1.1 200 OK\r\ncontent-type: text/html\r\n\r\n<html>", Status.UNKNOWN, "text/html"),
+        (b"HTTP/1.1 200 OK\r\ncontent-type: text/html\r\n\r\n<html>", Status.UNKNOWN, "text/html.* prefix"),
         (HEAD + b"\r\n" + REPLY, Status.UNKNOWN, "without grpc-status"),
         (HEAD + BODY[:-1], Status.UNKNOWN, "without grpc-status"),
         (HEAD + b"content-length: 99\r\n\r\n" + REPLY, Status.UNAVAILABLE, "closed the connection"),

@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from orbit_lite.background import create_task
-from orbit_lite.rpc.client._web.flow import ClientFlow, web_request
+from orbit_lite.rpc.client._web.flow import ClientFlow, base_url, web_request
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.wire.metadata import Headers
@@ -19,7 +19,8 @@ class Fetch:
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.peer = Peer(endpoint.host, endpoint.port)
-        self._url = f"{'https' if endpoint.tls else 'http'}://{endpoint.authority}{endpoint.web_prefix}"
+        self.endpoint = endpoint
+        self._url = base_url(endpoint)
         self._js = import_module("js")
         self._ffi = import_module("pyodide.ffi")
         self._may_read = asyncio.Event()

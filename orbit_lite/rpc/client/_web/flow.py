@@ -11,22 +11,26 @@ from urllib.parse import quote
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link._carrier import WINDOW, Carrier, Flow, deliver
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire._grpc_web import GRPC_WEB, UNBUFFERED, ResponseReader
-from orbit_lite.rpc.wire.headers import CONTENT_TYPE
-from orbit_lite.rpc.wire.metadata import Headers
+from orbit_lite.rpc.wire.headers import CONTENT_TYPE, is_error_page, read_outcome
+from orbit_lite.rpc.wire.metadata import Headers, encode_message
 
 #: Seconds that a response may take to end after its call has ended. Only then can its socket be used again.
 LINGER = 1.0
+#: The HTTP statuses with which a website answers a POST to a path that serves no calls. 200 is a page for any path.
+_WRONG_PATH = "200", "404", "405"
 
 
 class Poster(Protocol):
     """Sends one POST request at a time: a socket with HTTP/1.1, or JavaScript's `fetch`."""
 
     peer: Peer
+    endpoint: Endpoint
 
     def is_usable(self) -> bool:
         """Return whether the poster can take a request now."""
@@ -42,6 +46,11 @@ class Poster(Protocol):
 
     def disown(self) -> None:
         """In a forked child, leave the poster to the parent."""
+
+
+def base_url(endpoint: Endpoint) -> str:
+    """Return what stands before a method's path in the URL of a request."""
+    return f"{'https' if endpoint.tls else 'http'}://{endpoint.authority}{endpoint.web_prefix}"
 
 
 def web_request(head: Headers) -> tuple[str, str, Headers]:
@@ -63,6 +72,16 @@ def _block(fields: Headers) -> HeaderBlock:
 def _native(content_type: str) -> str:
     kind, plus, codec = content_type.partition(";")[0].strip().lower().partition("+")
     return CONTENT_TYPE + plus + codec if kind == GRPC_WEB else content_type
+
+
+def _explained(head: HeaderBlock, endpoint: Endpoint, request: Headers) -> HeaderBlock:
+    """Return the headers of an error page with its gRPC status, and with a message that names the request's URL."""
+    outcome = read_outcome(head)
+    text = f"{outcome.message}, for POST {base_url(endpoint)}{web_request(request)[1]}"
+    if dict(head.fields)[":status"] in _WRONG_PATH:
+        text += "; check that the server speaks gRPC-Web, and that the address ends with its prefix, such as /rpc"
+    status = ("grpc-status", str(outcome.status.value)), ("grpc-message", encode_message(text))
+    return HeaderBlock((*status, *head.fields))
 
 
 class ClientFlow(Flow):
@@ -156,9 +175,12 @@ class ClientFlow(Flow):
         self._fail(ConnectionEnded(reason, processed=processed))
 
     def _pass_head(self, stream: Stream, *, ends: bool) -> None:
-        if stream.head is None and self._head is not None:
-            stream.on_headers(self._head, ends)
+        head = self._head
+        if stream.head is None and head is not None:
+            stream.on_headers(head, ends)
             if stream.receive_ended:  # so does an error page
+                if self._poster is not None and "grpc-status" not in dict(head.fields) and is_error_page(head):
+                    stream.head = _explained(head, self._poster.endpoint, self._request)
                 self._let_go()
 
     def _fail(self, failure: Ending) -> None:

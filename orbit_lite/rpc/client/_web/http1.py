@@ -12,6 +12,7 @@ import h11
 
 from orbit_lite.errors import quote
 from orbit_lite.rpc.client._web.flow import ClientFlow, web_request
+from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.sockets import disconnect, has_unread, last_words, peer_of, read_buffer, tune
 from orbit_lite.rpc.wire._grpc_web import MAX_HEADERS
@@ -26,6 +27,8 @@ _NEW = 1.0
 #: The head of a SETTINGS or GOAWAY frame, with which a server of HTTP/2 begins.
 _HTTP2 = re.compile(rb"\0..[\4\7]\0{5}", re.DOTALL)
 _ADVICE = "remove grpc-web+ from the address"
+#: OpenSSL's words for the alerts by which a server demands a certificate, or refuses the one it got.
+_CERTIFICATE_ALERT = re.compile(r"alert[ _].*(certificate|unknown.ca)", re.IGNORECASE)
 #: h11 reads a final response without knowing of a request, which is cheaper. An interim response needs a request.
 _ANY_POST = h11.Request(method="POST", target="/", headers=[("host", "any")])
 
@@ -39,14 +42,11 @@ def _request_head(prefix: str, head: Headers) -> bytes:
 
 
 class Http1Socket(asyncio.BufferedProtocol):
-    """A `Poster` on a socket.
+    """A `Poster` on a socket."""
 
-    Args:
-        prefix: what stands before a method's path in a URL.
-    """
-
-    def __init__(self, prefix: str, settings: ConnectionSettings) -> None:
-        self._prefix = prefix
+    def __init__(self, endpoint: Endpoint, settings: ConnectionSettings) -> None:
+        self.endpoint = endpoint
+        self._prefix = endpoint.web_prefix or ""
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._buffer = read_buffer(self._loop)
@@ -133,9 +133,16 @@ class Http1Socket(asyncio.BufferedProtocol):
                 self._parse(b"")  # this ends a response without a length
         reason = "the peer closed the connection" if exc is None else f"the connection was lost: {exc}"
         tls = self._transport.get_extra_info("ssl_object")
-        if not self._has_received and tls is not None and tls.selected_alpn_protocol() is None:
-            reason += f"; if it speaks only HTTP/2, {_ADVICE}"
-        self._fail(reason)
+        if self._has_received or tls is None:
+            self._fail(reason)
+        elif _CERTIFICATE_ALERT.search(reason):  # in TLS 1.3, it comes after the client has finished its handshake
+            self._fail(f"cannot connect: {reason}", processed=False)
+        else:
+            if tls.version() != "TLSv1.2":  # servers on asyncio, such as uvicorn, send no alert
+                reason += "; if it demands a client certificate, check the one in `ssl`"
+            if tls.selected_alpn_protocol() is None:
+                reason += f"; if it speaks only HTTP/2, {_ADVICE}"
+            self._fail(reason)
 
     def _parse(self, data: bytes) -> None:
         if self._is_first_read and not data.startswith(b"HTTP/1.1 200"):
