@@ -283,8 +283,10 @@ class Reader:
 
     def leave(self) -> None:
         """Stop what still runs, and leave neither the page's modules nor Django's settings to the next page."""
-        for name in {file.stem for file in self._folder.glob("*.py")} & sys.modules.keys():
-            if getattr(sys.modules[name], "__file__", None) == str(self._folder / f"{name}.py"):
+        own_names = {path.stem for path in self._folder.iterdir()}
+        for name in [name for name in sys.modules if name.partition(".")[0] in own_names]:
+            file = getattr(sys.modules[name], "__file__", None)
+            if file is not None and Path(file).is_relative_to(self._folder):
                 del sys.modules[name]
         if (conf := sys.modules.get("django.conf")) is not None:
             conf.settings._wrapped = conf.empty
