@@ -1,10 +1,13 @@
-"""How a program gives `orbit-lite run` the arguments of its server."""
+"""How a program names its services and the arguments of their server once, for every way of serving."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import KW_ONLY, dataclass
+from typing import Any
 
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.routes import Guard, Servable
@@ -15,7 +18,7 @@ __all__ = ["ServerApp"]
 
 @dataclass(frozen=True, slots=True)
 class ServerApp:
-    """Services for `orbit-lite run`, with the arguments for their `Server`.
+    """Services with the arguments for their server. `orbit-lite run`, `Server` and `AsgiServer` take it.
 
     Health checks bypass `guard` and `interceptors`, because an orchestrator's probe has no credentials.
 
@@ -33,3 +36,33 @@ class ServerApp:
     guard: Guard | None = None
     interceptors: Sequence[Interceptor] = ()
     tracing: CallTracing | None = None
+
+
+def server_arguments(app: ServerApp, **given: Any) -> list[Any]:
+    """Return the values of a server's arguments, in the order of `given`, with the app's values filled in.
+
+    Raises ConfigurationError if both have a value: to drop a guard silently would let everybody in.
+    """
+    own = {
+        "config": app.config,
+        "guard": None if app.guard is None else _except_health(app.guard, None),
+        "interceptors": [_except_health(interceptor, nullcontext()) for interceptor in app.interceptors] or None,
+        "tracing": app.tracing,
+    }
+    for name, value in own.items():
+        if value is None:
+            continue
+        if given[name] not in (None, (), []):
+            raise ConfigurationError(f"the ServerApp has `{name}`, too: pass dataclasses.replace(app, {name}=...)")
+        given[name] = value
+    return list(given.values())
+
+
+def is_health(path: str) -> bool:
+    """Return whether a method belongs to gRPC's health service."""
+    return path.startswith("/grpc.health.v1.Health/")
+
+
+def _except_health(function: Callable[[Any], Any], instead: object) -> Callable[[Any], Any]:
+    """Wrap a guard or an interceptor, so that it sees no health check. For these, the wrapper returns `instead`."""
+    return lambda call: instead if is_health(call.method.path) else function(call)

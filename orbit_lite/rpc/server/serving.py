@@ -44,6 +44,7 @@ from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import ServerConfig
+from orbit_lite.rpc.server._app import ServerApp, server_arguments
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
@@ -111,7 +112,7 @@ class Server:
     Raises ConfigurationError if two handlers serve the same method.
 
     Args:
-        handlers: the services to serve.
+        handlers: the services to serve, or a `ServerApp`. Pass no argument that the app has, too.
         config: a `ServerConfig`, or grpclib's `Configuration`.
         guard: a function that checks each call before its handler runs. If it raises, the client gets that error:
             the handler does not run, and the request is not even decoded. If the service has a `__guard__` method,
@@ -129,7 +130,7 @@ class Server:
 
     def __init__(
         self,
-        handlers: Iterable[Servable],
+        handlers: Iterable[Servable] | ServerApp,
         *,
         config: ServerConfig | Configuration | None = None,
         guard: Guard | None = None,
@@ -141,6 +142,11 @@ class Server:
         status_details_codec: StatusDetailsCodecBase | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
+        if isinstance(handlers, ServerApp):
+            config, guard, interceptors, tracing = server_arguments(
+                handlers, config=config, guard=guard, interceptors=interceptors, tracing=tracing
+            )
+            handlers = handlers.services
         if config is not None and not isinstance(config, ServerConfig):
             from orbit_lite.rpc._extensions import settings_of  # noqa: PLC0415  # see `_extend`
 

@@ -16,6 +16,7 @@ from orbit_lite.rpc.link._carrier import Carrier
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.unpacking import Unpacker
+from orbit_lite.rpc.server._app import ServerApp
 from orbit_lite.rpc.server._web.flow import ServerFlow
 from orbit_lite.rpc.server._web.responses import Receive, Send, answer, checked_origins, start_event
 from orbit_lite.rpc.server.routes import Route, Servable
@@ -70,12 +71,14 @@ class AsgiServer(Server):
     Raises ConfigurationError for a malformed origin, and for the services of a node.
 
     Args:
-        handlers: the services to serve.
+        handlers: the services to serve, or a `ServerApp`.
         origins: the other origins whose pages may call, with their cookies, such as `https://shop.example.com`.
         options: the other arguments of `Server`.
     """
 
-    def __init__(self, handlers: Iterable[Servable], *, origins: Iterable[str] = (), **options: Any) -> None:
+    def __init__(
+        self, handlers: Iterable[Servable] | ServerApp, *, origins: Iterable[str] = (), **options: Any
+    ) -> None:
         super().__init__(handlers, **options)
         for path in self._routes:
             if path.startswith(_OF_NODES):

@@ -1,0 +1,58 @@
+"""`Server` and `AsgiServer` serve a `ServerApp` as `orbit-lite run` does."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.rpc import AsgiServer, Channel, ResourceExhausted, Server, ServerApp, ServerConfig, Unauthenticated
+
+ECHO, CHECK = "/test.Echo/Echo", "/grpc.health.v1.Health/Check"
+
+
+class Echo:
+    async def echo(self, stream):
+        await stream.send_message(await stream.recv_message())
+
+    def __mapping__(self):
+        return dict.fromkeys((ECHO, CHECK), Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes))
+
+
+def check_token(call):
+    if "token" not in call.metadata:
+        raise Unauthenticated("no token")
+
+
+async def ask(channel, path, request=b"a", **metadata):
+    async with channel.request(path, Cardinality.UNARY_UNARY, bytes, bytes, metadata=metadata) as call:
+        await call.send_message(request, end=True)
+        return await call.recv_message()
+
+
+@pytest.mark.parametrize("make", [Server, AsgiServer])
+async def test_the_arguments_of_an_app_apply_except_to_health_checks(make):
+    seen = []
+
+    @asynccontextmanager
+    async def note(call):
+        seen.append(call.method.path)
+        yield
+
+    app = ServerApp([Echo()], guard=check_token, interceptors=[note], config=ServerConfig(max_message_size=4))
+    async with make(app) as server:
+        await server.start("127.0.0.1", 0)
+        async with Channel("127.0.0.1", server.port) as channel:
+            assert await ask(channel, CHECK) == await ask(channel, ECHO, token="t") == b"a"
+            with pytest.raises(Unauthenticated):
+                await ask(channel, ECHO)
+            assert seen == [ECHO]
+            with pytest.raises(ResourceExhausted):
+                await ask(channel, ECHO, b"12345", token="t")
+
+
+def test_an_argument_may_add_to_an_app_but_not_replace_its_value():
+    app, config = ServerApp([Echo()], guard=check_token), ServerConfig()
+    assert Server(app, config=config).config is config
+    with pytest.raises(ConfigurationError, match=r"replace\(app, guard="):
+        Server(app, guard=print)
