@@ -193,6 +193,7 @@ class OrbitError(Exception):
     executed: Executed = Executed.MAYBE
     retryable: bool = False
     _has_met_outage = False
+    _is_bug = False  # whether the program that gets this error has caused it, so that a server must not pass it on
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

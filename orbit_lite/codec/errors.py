@@ -32,6 +32,7 @@ class EncodeError(SerializationError):
     """A message holds a value that its field's type cannot carry: a bug in the program that built it."""
 
     orb_code = "ORB-1504"
+    _is_bug = True
 
     def __init__(self, path: str, problem: str, **context: object) -> None:
         super().__init__(f"{path}: {problem}", **context)  # type: ignore[arg-type]  # same keywords

@@ -24,6 +24,7 @@ from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
+from orbit_lite.rpc.server.failures import _misuse, status_of
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.rpc.wire.details import as_details
@@ -45,7 +46,7 @@ from orbit_lite.rpc.wire.headers import (
     RequestHead,
     trailer_headers,
 )
-from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataLike, as_metadata
+from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataError, MetadataLike, as_metadata
 from orbit_lite.rpc.wire.serialization import decoder, encoder
 from orbit_lite.rpc.wire.status import ErrorCode
 from orbit_lite.telemetry.metrics import BATCH, Histogram, MethodStats
@@ -62,6 +63,15 @@ _BROKEN = (StreamReset, ConnectionEnded)
 
 def _undecodable(error: OrbitError) -> Internal:
     return Internal(f"the request cannot be decoded: {error.message}")
+
+
+def _response_headers(metadata: MetadataLike | Metadata | None) -> Headers:
+    """Encode a handler's metadata. Raises MetadataError, marked as a bug of the handler."""
+    try:
+        return as_metadata(metadata).encode()
+    except MetadataError as error:
+        error._is_bug = True
+        raise
 
 
 def _measured(read: Callable[[bytes], Any], sizes: Histogram) -> Callable[[bytes], Any]:
@@ -372,8 +382,10 @@ class ServerCall(Generic[Q, R]):
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None:
         """Send this metadata before the first reply. Raises MetadataError, and Internal if the first reply was sent."""
-        headers = as_metadata(metadata).encode()
-        if self._head_sent or self.is_over:
+        headers = _response_headers(metadata)
+        if self._head_sent:
+            raise _misuse("initial metadata was sent already")
+        if self.is_over:
             raise Internal("initial metadata was sent already")
         self.opening += headers
         self._has_initial_metadata = True
@@ -383,17 +395,17 @@ class ServerCall(Generic[Q, R]):
 
         Raises MetadataError for invalid metadata, and Cancelled if the call has already ended.
         """
-        headers = as_metadata(metadata).encode()
+        headers = _response_headers(metadata)
         if self.is_over:
             raise self._over()
         self.closing += headers
 
     async def send_initial_metadata(self, *, metadata: MetadataLike | Metadata | None = None) -> None:
         """Send the response's headers now instead of with the first message. Raises MetadataError."""
-        headers = as_metadata(metadata).encode()
+        headers = _response_headers(metadata)
         async with self._sending:
             if self._head_sent or self._sent:
-                raise Internal("initial metadata was sent already")
+                raise _misuse("initial metadata was sent already")
             self._send_head(self.opening + headers)
             self.stream.connection.outbox.flush()
 
@@ -423,7 +435,7 @@ class ServerCall(Generic[Q, R]):
         async with self._sending:
             self._may_send_now = False  # another message must not get into the middle of this one
             if self._sent and not self.method.server_streaming:
-                raise Internal("second reply to a unary call")
+                raise _misuse("second reply to a unary call")
             if not self._head_sent:
                 self._send_head(self.opening, before_data=True)
             self._sent += 1
@@ -572,8 +584,8 @@ class ServerCall(Generic[Q, R]):
 
     def ok(self) -> StatusReply:
         """Return the status for a handler that has returned: OK, or INTERNAL if a unary reply is missing."""
-        if not self.method.server_streaming and self._sent == 0:
-            return StatusReply(Status.INTERNAL, "the handler returned without a reply")
+        if not self.method.server_streaming and self._sent == 0 and not self.is_over:
+            return status_of(_misuse("the handler returned without a reply"))
         return OK_REPLY
 
     def finish(self, reply: StatusReply) -> None:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import logging
 import random
+from asyncio import CancelledError
+from typing import cast
 
-from grpclib.exceptions import GRPCError  # services raise it: those that betterproto generates, and users' own
+from grpclib.exceptions import GRPCError, StreamTerminatedError  # generated services raise the first, as users do
 
 from orbit_lite._system import in_forked_child
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.wire.details import as_details
-from orbit_lite.rpc.wire.errors import StatusReply, told_to_caller
+from orbit_lite.rpc.wire.errors import Internal, StatusReply, told_to_caller
 
 __all__ = ["status_of"]
 
@@ -21,30 +23,68 @@ _references = random.Random()
 in_forked_child(_references.seed)
 
 
+def _is_bug(exception: BaseException) -> bool:
+    """Return whether an exception that has left a handler is a bug, as opposed to an error for the caller."""
+    if isinstance(exception, OrbitError):
+        return exception._is_bug
+    return not isinstance(exception, GRPCError)
+
+
+def _misuse(message: str) -> Internal:
+    """Return the error for a handler that has broken a rule of gRPC. The caller sees `message`."""
+    error = Internal(message)
+    error._is_bug = True
+    return error
+
+
 def status_of(exception: BaseException) -> StatusReply:
     """Return the status, text and metadata that the client gets for an exception that a handler has raised.
 
     - An OrbitError is sent with its class, code and text. A GRPCError is sent with its code and text.
+    - A message or response metadata that cannot be encoded is a bug of the server. It becomes INTERNAL, and is logged.
     - Any other exception becomes UNKNOWN, as in every gRPC library. Its text may contain private data, so the client
       gets only the class name and a reference id. The server logs the whole exception under that id.
 
     This function is not used when a call is cancelled or reaches its deadline.
     """
+    if _is_bug(exception):
+        return _status_of_bug(exception, _log_bug(exception))
     if isinstance(exception, OrbitError):
         told = told_to_caller(exception)
         text = exception.description if told else exception.message
         # An error with a peer comes from another server's reply; its metadata does not belong to this call.
         metadata = (*exception.metadata, *told) if exception.peer is None else ()
         return StatusReply(exception.code, text, as_details(exception.details), metadata)
-    if isinstance(exception, GRPCError):
-        return StatusReply(Status(exception.status.value), exception.message or "", as_details(exception.details))
+    refusal = cast(GRPCError, exception)
+    return StatusReply(Status(refusal.status.value), refusal.message or "", as_details(refusal.details))
+
+
+def _log_late(exception: BaseException) -> None:
+    """Log the exception of a handler whose call was already over: as an error if it is a bug."""
+    if isinstance(exception, BaseExceptionGroup):
+        for member in exception.exceptions:
+            _log_late(member)
+    elif _is_bug(exception) and not isinstance(exception, CancelledError | GeneratorExit | StreamTerminatedError):
+        _log_bug(exception)
+    else:
+        log.debug("a handler ended with %r after its call was over", exception)
+
+
+def _log_bug(exception: BaseException) -> str:
+    """Log an exception with its traceback, and return the reference id under which the log has it."""
     reference = _references.randbytes(4).hex()
     kind = type(exception).__name__
     call = current_call()
     extra = {} if call is None else {"method": call.method, "peer": str(call.peer)}
     extra["reference"] = reference
     log.error("handler failed: %s, reference %s", kind, reference, exc_info=exception, extra=extra)
+    return reference
+
+
+def _status_of_bug(exception: BaseException, reference: str) -> StatusReply:
     if isinstance(exception, ImportError) and (exception.name or "").startswith("orbit_lite."):
         advice = "its installed files have changed or are out of reach, so restart it"
         return StatusReply(Status.FAILED_PRECONDITION, f"the server cannot load {exception.name}: {advice}")
-    return StatusReply(Status.UNKNOWN, f"{kind} in the handler; reference {reference}")
+    status = Status.INTERNAL if isinstance(exception, OrbitError) else Status.UNKNOWN
+    problem = exception.message if isinstance(exception, Internal) else f"{type(exception).__name__} in the handler"
+    return StatusReply(status, f"{problem}; reference {reference}")

@@ -46,7 +46,7 @@ from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server._app import ServerApp, server_arguments
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
-from orbit_lite.rpc.server.failures import status_of
+from orbit_lite.rpc.server.failures import _log_late, status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
 from orbit_lite.rpc.server.queueing import QueueWatch
 from orbit_lite.rpc.server.routes import Guard, Route, Servable, routes_of
@@ -502,7 +502,7 @@ class Server:
                 self._conceal(error)
                 call.finish(status_of(error))
             else:
-                log.debug("handler of %s ended with %r after its call was over", call.method.path, error)
+                _log_late(error)
         finally:
             self._ended(call)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import Final, TypeAlias
 
-from orbit_lite.errors import Executed
+from orbit_lite.errors import Executed, SerializationError
 from orbit_lite.rpc.wire.compression import DEFLATE, IDENTITY, compress
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted
 
@@ -122,7 +122,11 @@ def framer(
     largest = min(max_size, LONG)
 
     def frame(message: object) -> Framed:
-        data = encode(message)
+        try:
+            data = encode(message)
+        except SerializationError as error:
+            error._is_bug = True
+            raise
         size = len(data)
         if record is not None:
             record(size)

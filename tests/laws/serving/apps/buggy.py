@@ -1,0 +1,43 @@
+"""A service with the bug that the metadata `bug` names."""
+
+import asyncio
+
+from probe import Note, Probe, record
+
+from orbit_lite import codec
+from orbit_lite.errors import ConversionError
+from orbit_lite.rpc import ServerApp
+
+
+class Buggy(Probe):
+    async def handle(self, stream):
+        async for _ in stream:
+            pass
+        match stream.metadata.get("bug"):
+            case "crash":
+                raise KeyError("secret")
+            case "wrong field":
+                await stream.send_message(Note(7))
+            case "wrong class":
+                await stream.send_message(None)
+            case "wrong second reply":
+                await stream.send_message(Note())
+                await stream.send_message(Note(7))
+            case "wrong inner message":
+                codec.encode(Note(7))
+            case "wrong metadata":
+                await stream.send_initial_metadata(metadata={"Not A Name": "secret"})
+            case "two replies":
+                await stream.send_message(Note())
+                await stream.send_message(Note())
+            case "crash in the clean-up":
+                try:
+                    record("waiting")
+                    await asyncio.Event().wait()
+                finally:
+                    raise ZeroDivisionError
+            case "none, but a refusal":
+                raise ConversionError("text", "is missing")
+
+
+app = ServerApp([Buggy()])
