@@ -6,7 +6,6 @@ a parent stays, and waits for the program.
 
 from __future__ import annotations
 
-import mmap
 import os
 import signal
 import subprocess
@@ -228,11 +227,10 @@ def usable_cores(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
 
 def resident_bytes() -> int | None:
     """Return this process's resident memory in bytes, or None on a system without /proc."""
-    try:
-        with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * mmap.PAGESIZE
-    except OSError:
-        return None
+    if sys.platform != "win32":
+        with suppress(OSError), open("/proc/self/statm", "rb") as file:
+            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return None
 
 
 def cpu_clock_of(thread: int) -> Callable[[], float]:
