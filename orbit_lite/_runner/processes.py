@@ -22,11 +22,11 @@ from orbit_lite._runner.settings import HttpSockets, Settings
 from orbit_lite._runtime.exits import exit_by, exit_now
 from orbit_lite._system.processes import START_METHOD
 from orbit_lite._system.signals import TERMINATE, handling, surviving_hang_up
-from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket
+from orbit_lite._system.sockets import BACKLOG, BALANCES_PORTS, bound_socket
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc.link.sockets import keep_from_children
-from orbit_lite.rpc.server._binding import listen
-from orbit_lite.rpc.server.workers import Worker, _bind, _Entry, _Place, _run_main, _Supervisor
+from orbit_lite.rpc.server._binding import bind_for_workers, listen
+from orbit_lite.rpc.server.workers import Worker, _Entry, _Place, _run_main, _Supervisor
 from orbit_lite.telemetry.logs import configure_logging
 
 if TYPE_CHECKING:
@@ -111,13 +111,14 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> Non
     """Serve in worker processes until a signal arrives. Raises OrbitError if they cannot start."""
     configure_logging(settings.log_level, settings.log_format)
     with ExitStack() as sockets:
-        with ExitStack() as probes:  # unlike `_bind`, `_listen` refuses a port that others are willing to share
+        with ExitStack() as probes:  # unlike `_reserve`, `_listen` refuses a port that others are willing to share
             _, _, ports = _listen(settings, probes)
         reserved = sockets.enter_context(_reserve(settings.bind, ports.grpc))
         entries = [partial(_work, settings, None)] * workers
         if ports.http is not None:
             http = sockets.enter_context(_reserve(settings.bind, ports.http))
-            metrics = [sockets.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(workers)]
+            on_loopback = partial(bound_socket, socket.AF_INET, ("127.0.0.1", 0), backlog=BACKLOG)
+            metrics = [sockets.enter_context(on_loopback()) for _ in range(workers)]
             metrics_ports = tuple(sock.getsockname()[1] for sock in metrics)
             # A worker gets no other worker's socket: when PyPy receives a socket, it makes all its copies blocking.
             entries = [partial(_work, settings, HttpSockets(http, sock, metrics_ports)) for sock in metrics]
@@ -127,7 +128,7 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> Non
 
 def _reserve(host: str, port: int) -> socket.socket:
     """Bind a port for the workers, so that a second command is refused even before they listen."""
-    reserved = _bind(host, port)
+    reserved = bind_for_workers(host, port)
     if BALANCES_PORTS:
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
     return reserved

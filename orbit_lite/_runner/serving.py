@@ -166,6 +166,7 @@ class Serving:
             max_connections=server._upkeep.max_connections,
             max_idle=server.config.max_connection_idle or _DAY,
             grace=self.drain_timeout + _LAST_STATUSES,
+            config=server.config,
         )
         credentials = self._watch_credentials()
         if credentials is not None:

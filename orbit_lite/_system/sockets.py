@@ -6,7 +6,8 @@ import errno
 import os
 import socket
 import sys
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
@@ -16,6 +17,10 @@ from orbit_lite._system import IS_WINDOWS
 CAN_REUSE_PORT: Final = hasattr(socket, "SO_REUSEPORT")
 #: Whether the system spreads connections over such sockets. macOS gives all to one, even if that does not listen.
 BALANCES_PORTS: Final = CAN_REUSE_PORT and sys.platform == "linux"
+#: Connections that the system queues for a listener.
+BACKLOG: Final = 1024
+#: How many free ports are tried until one is free at all addresses of a host.
+_PORT_ATTEMPTS: Final = 20
 #: The addresses for all interfaces and for loopback.
 _OVERLAPPING: Final = {socket.AF_INET: ("0.0.0.0", "127.0.0.1"), socket.AF_INET6: ("::", "::1")}  # noqa: S104
 
@@ -31,7 +36,7 @@ def hold_port(family: socket.AddressFamily, address: Any, *, reuse_port: bool) -
 
     When the server starts, pass this socket to `take_over`, and serve on the socket that it returns.
     """
-    listener = socket.create_server(address, family=family, reuse_port=reuse_port)
+    listener = bound_socket(family, address, backlog=BACKLOG, reuse_port=reuse_port, ipv6_only=True)
     if reuse_port:
         _held.add(listener)
     return listener
@@ -47,7 +52,7 @@ def take_over(listener: socket.socket) -> socket.socket:
     if listener not in _copied:
         return listener
     try:
-        fresh = socket.create_server(listener.getsockname(), family=listener.family, reuse_port=True)
+        fresh = bound_socket(listener.family, listener.getsockname(), backlog=BACKLOG, reuse_port=True, ipv6_only=True)
     except OSError:  # the process has given up the right to bind it
         return listener
     with listener, suppress(OSError):  # another process has ended it
@@ -55,22 +60,75 @@ def take_over(listener: socket.socket) -> socket.socket:
     return fresh
 
 
-def bound_socket(family: socket.AddressFamily, address: Any, *, reuse_port: bool = False) -> socket.socket:
-    """Return a TCP socket that is bound but does not listen. Raises OSError.
+def bound_socket(
+    family: socket.AddressFamily,
+    address: Any,
+    *,
+    backlog: int | None = None,
+    reuse_address: bool = True,
+    reuse_port: bool = False,
+    ipv6_only: bool = False,
+) -> socket.socket:
+    """Return a TCP socket for a server. Every port of the library is made here. Raises OSError.
 
-    Lingering connections of an earlier server on the port do not prevent the bind.
+    Args:
+        backlog: how many connections the system queues. With None, the socket does not listen yet.
+        reuse_address: bind although connections of an earlier server linger on the port.
+        reuse_port: share the port with other sockets. Raises ValueError if the system cannot.
+        ipv6_only: leave IPv4 to another socket. Otherwise the address `::` takes both families.
     """
+    if reuse_port and not CAN_REUSE_PORT:
+        raise ValueError("this system does not support reuse_port")
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         if sys.platform != "win32":  # there, the first option would let others take the port
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if reuse_address:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if reuse_port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if family == socket.AF_INET6:
+            with suppress(OSError):  # the system has no sockets for both families
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, ipv6_only)
         sock.bind(address)
+        if backlog is not None:
+            sock.listen(backlog)
     except BaseException:
         sock.close()
         raise
     return sock
+
+
+def bind_all(found: Sequence[Any], port: int, bind: Callable[..., socket.socket]) -> list[socket.socket]:
+    """Bind the same port at each address that this machine has, and return the sockets. Raises OSError.
+
+    Args:
+        found: results of `getaddrinfo`.
+        port: 0 chooses a port that is free at all addresses.
+        bind: makes a socket from a family and an address.
+    """
+    for _ in range(_PORT_ATTEMPTS):
+        try:
+            return _bind_each(found, port, bind)
+        except OSError as error:
+            if port or not is_port_taken(error):
+                raise
+    raise OSError("no port is free at all of its addresses")
+
+
+def _bind_each(found: Sequence[Any], port: int, bind: Callable[..., socket.socket]) -> list[socket.socket]:
+    bound = []
+    with ExitStack() as undo:
+        for family, _, _, _, (ip, _, *scope) in dict.fromkeys(found):
+            try:
+                bound.append(undo.enter_context(bind(family, (ip, port, *scope))))
+                port = bound[0].getsockname()[1]
+            except OSError as error:
+                if error.errno not in (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL):  # no IPv6
+                    raise
+        undo.pop_all()
+    if not bound:
+        raise OSError(errno.EADDRNOTAVAIL, "this machine does not have that address")
+    return bound
 
 
 def check_unshadowed(family: socket.AddressFamily, address: Any) -> None:
@@ -82,16 +140,15 @@ def check_unshadowed(family: socket.AddressFamily, address: Any) -> None:
     host, port = address[:2]
     if sys.platform != "linux" and port:
         everywhere, loopback = _OVERLAPPING[family]
-        try:
-            with socket.socket(family) as probe:
-                if not IS_WINDOWS:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                if family == socket.AF_INET6:
-                    probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                probe.bind((loopback if host == everywhere else everywhere, port))
-        except OSError as error:
-            if error.errno == errno.EADDRINUSE:
-                raise
+        others = [(family, loopback if host == everywhere else everywhere)]
+        if host == "::":
+            others += [(socket.AF_INET, other) for other in _OVERLAPPING[socket.AF_INET]]
+        for other_family, other in others:
+            try:
+                bound_socket(other_family, (other, port), ipv6_only=True).close()
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    raise
 
 
 def has_listener(family: socket.AddressFamily, address: Any) -> bool:

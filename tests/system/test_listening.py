@@ -105,15 +105,16 @@ def test_a_node_takes_no_connections_from_a_server_on_an_overlapping_address(fir
 
 
 def test_a_port_that_windows_has_set_aside_is_passed_over(monkeypatch):
-    def create_server(address, real=socket.create_server, **options):
+    def bind(sock, address, real=socket.socket.bind):
         if address[1]:
             raise PermissionError(errno.EACCES, "forbidden by its access permissions")
-        return real(address, **options)
+        return real(sock, address)
 
     monkeypatch.setattr(sockets, "IS_WINDOWS", True)
-    monkeypatch.setattr(socket, "create_server", create_server)
-    with reserve() as reserved, listen_near("127.0.0.1", reserved.port) as listener:
-        assert listener.getsockname()[1] != reserved.port
+    with reserve() as reserved:
+        monkeypatch.setattr(socket.socket, "bind", bind)
+        with listen_near("127.0.0.1", reserved.port) as listener:
+            assert listener.getsockname()[1] != reserved.port
 
 
 def test_on_windows_localhost_does_not_wait_for_a_refusal_from_ipv6(monkeypatch):

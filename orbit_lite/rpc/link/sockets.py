@@ -107,8 +107,13 @@ def peer_of(transport: asyncio.BaseTransport) -> Peer:
     certificate = transport.get_extra_info("peercert") or None
     identity = transport.get_extra_info("identity")
     if isinstance(address, tuple) and len(address) >= 2:
-        return Peer(str(address[0]), int(address[1]), certificate, identity)
+        return Peer(unmapped(str(address[0])), int(address[1]), certificate, identity)
     return Peer(certificate=certificate, identity=identity)
+
+
+def unmapped(host: str) -> str:
+    """Return a peer's address in its own family. A listener on `::` reports IPv4 peers as in `::ffff:10.0.0.1`."""
+    return host.removeprefix("::ffff:") if "." in host else host
 
 
 def lost_packets(transport: asyncio.BaseTransport | None) -> int | None:

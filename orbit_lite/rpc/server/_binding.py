@@ -1,10 +1,19 @@
-"""The socket that a node listens on."""
+"""Binds the port of a node, a command or its workers, before a server starts on it."""
 
 from __future__ import annotations
 
+import logging
 import socket
+from typing import Any
 
-from orbit_lite._system.sockets import check_unshadowed, is_port_taken
+from orbit_lite._system.sockets import (
+    BACKLOG,
+    BALANCES_PORTS,
+    bound_socket,
+    check_unshadowed,
+    has_listener,
+    is_port_taken,
+)
 from orbit_lite._text import ip_of
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.link.sockets import keep_from_children
@@ -13,6 +22,8 @@ __all__ = ["is_wildcard", "listen", "listen_near"]
 
 #: Number of ports that `listen_near` tries, starting at the requested one, before it takes any free port.
 _NEAR = 20
+
+_log = logging.getLogger("orbit_lite.rpc")
 
 
 def listen_near(host: str, port: int) -> socket.socket:
@@ -37,14 +48,37 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
         option: the command-line option that sets the port, for the error's message.
     """
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        family, _, _, _, address = found[0]
-        check_unshadowed(family, address)
-        return keep_from_children(socket.create_server(address, family=family, backlog=1024))
+        return keep_from_children(bound_socket(*_address_of(host, port), backlog=BACKLOG))
     except OSError as error:
-        reason = (error.strerror or str(error)).partition(" (while attempting")[0]  # which repeats the address
         hint = f"; another process has it, choose a port with {option}" if is_port_taken(error) else ""
-        raise IoError(f"cannot listen on {host}:{port}: {reason}{hint}") from error
+        raise IoError(f"cannot listen on {host}:{port}: {error.strerror or error}{hint}") from error
+
+
+def bind_for_workers(host: str | None, port: int) -> socket.socket:
+    """Bind the port on which worker processes will serve, and return the socket. Raises IoError.
+
+    If the system can spread a port's connections over several sockets (SO_REUSEPORT), each worker listens on a
+    socket of its own. The returned socket then only reserves the port. On other systems the returned socket
+    listens, and all workers accept connections from it.
+    """
+    try:
+        family, address = _address_of(host or "0.0.0.0", port)  # noqa: S104  # None means all IPv4 interfaces
+        if not BALANCES_PORTS:
+            return bound_socket(family, address, backlog=socket.SOMAXCONN)
+        is_shared = has_listener(family, address)
+        reserved = bound_socket(family, address, reuse_port=True)
+    except OSError as error:
+        raise IoError(f"cannot listen on {host or '*'}:{port}: {error.strerror or error}") from error
+    if is_shared:
+        _log.warning("another program serves port %d, too: it gets some of the connections until it stops", port)
+    return reserved
+
+
+def _address_of(host: str, port: int) -> tuple[socket.AddressFamily, Any]:
+    """Return a host's first address, with its family. Raises OSError, also if it overlaps another server's address."""
+    family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
+    check_unshadowed(family, address)
+    return family, address
 
 
 def is_wildcard(host: str) -> bool:

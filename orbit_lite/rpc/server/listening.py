@@ -7,14 +7,15 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
 from orbit_lite._runtime.host import resolve_if_threadless
 from orbit_lite._system.listening import MAX_ACCEPTED, ThreadListener, create_server, set_backlog
 from orbit_lite._system.processes import most_files
-from orbit_lite._system.sockets import is_port_taken
+from orbit_lite._system.sockets import BACKLOG, bind_all, bound_socket
+from orbit_lite._text import ip_of
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
@@ -23,12 +24,8 @@ from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
 __all__ = ["Listeners", "most_files"]
 
-#: Connections that the system queues for us.
-_WAITING = 1024
 #: Seconds to wait for the last connections when closing.
 _CLOSE_GRACE = 1.0
-#: How many free ports are tried until one is free at all addresses of a host.
-_PORT_ATTEMPTS = 20
 
 _Listener = asyncio.Server | ThreadListener
 
@@ -52,24 +49,16 @@ def _accept(make: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
         return _Refused()
 
 
-async def _listen_on_one_port(listen: Callable[[int | None], Awaitable[_Listener]], port: int | None) -> _Listener:
-    """Call `listen`, and make sure that the result uses the same port at all of the host's addresses.
-
-    With port 0, asyncio picks a different free port for each address. In that case this function closes the
-    listener, and listens again with one of those ports at all addresses.
-    """
-    for _ in range(_PORT_ATTEMPTS):
-        listener = await listen(port)
-        ports = {bound.getsockname()[1] for bound in listener.sockets}
-        if len(ports) <= 1:
-            return listener
-        listener.close()
-        try:
-            return await listen(ports.pop())
-        except OSError as error:
-            if not is_port_taken(error):
-                raise
-    raise OSError("no port is free at all of its addresses")
+async def _resolve(hosts: str | Iterable[str] | None, family: int, flags: int) -> list[Any]:
+    """Return the results of `getaddrinfo` for a host, or for several. Raises OSError."""
+    options = {"family": family, "type": socket.SOCK_STREAM, "flags": flags}
+    found: list[Any] = []
+    for host in [hosts] if hosts is None or isinstance(hosts, str) else hosts:
+        if ip_of(host or "") is not None or resolve_if_threadless(host):
+            found += socket.getaddrinfo(host or None, 0, **options)
+        else:
+            found += await asyncio.get_running_loop().getaddrinfo(host or None, 0, **options)
+    return found
 
 
 class Listeners:
@@ -86,6 +75,7 @@ class Listeners:
         self._paths: list[str] = []
         self._names: dict[object, list[Any]] = {}  # by listener; a forked child cannot ask the sockets
         self._own: list[Any] = []  # the sockets that the program has not given
+        self._dual_ports: dict[int, TlsLike | None] = {}  # the ports at which `::` takes IPv4, each with its TLS
 
     @property
     def sockets(self) -> list[Any]:
@@ -137,8 +127,7 @@ class Listeners:
             make_plain: with `ssl`, creates the protocol for a connection that begins without TLS.
         """
         loop = asyncio.get_running_loop()
-        backlog = _WAITING if backlog is None else backlog
-        listener: _Listener
+        backlog = BACKLOG if backlog is None else backlog
         if ssl is not None:
             make = partial(
                 SecureTransport, tls_credentials(ssl), make, handshakes=self.handshakes, make_plain=make_plain
@@ -149,21 +138,60 @@ class Listeners:
                 listener = await loop.create_unix_server(accept, path, backlog=MAX_ACCEPTED)
                 set_backlog(listener, backlog)
                 self._paths.append(path)
+                self._own += listener.sockets
+                self._add(listener)
             elif sock is not None:
-                listener = await create_server(accept, sock=sock, backlog=backlog)
+                self._add(await create_server(accept, sock=sock, backlog=backlog))
             else:
-                hosts = resolve_if_threadless(host) or host
-                listen = partial(create_server, accept, hosts, backlog=backlog, reuse_port=reuse_port, **binding)
-                listener = await _listen_on_one_port(listen, port)
+                unserved = await self._bind(host, port, ssl, backlog=backlog, reuse_port=bool(reuse_port), **binding)
+                try:
+                    while unserved:
+                        self._add(await create_server(accept, sock=unserved[0], backlog=backlog))
+                        self._own += self._open[-1].sockets
+                        del unserved[0]
+                finally:
+                    for bound in unserved:
+                        bound.close()
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error
         except NotImplementedError:  # Windows
             raise IoError(f"cannot listen on {path}: this system has no Unix sockets: use HOST:PORT") from None
+
+    def _add(self, listener: _Listener) -> None:
         self._names[listener] = [bound.getsockname() for bound in listener.sockets]
         self._open.append(listener)
-        if path is not None or sock is None:
-            self._own += listener.sockets
+
+    async def _bind(
+        self,
+        host: str | None,
+        port: int | None,
+        ssl: TlsLike | None,
+        *,
+        family: int = socket.AF_UNSPEC,
+        flags: int = socket.AI_PASSIVE,
+        reuse_address: bool | None = None,
+        **options: Any,
+    ) -> list[socket.socket]:
+        """Return a listening socket for each address of a host that this server does not serve yet. Raises OSError.
+
+        `::` takes IPv4, too. Programs for asyncio also name an IPv4 address, before or afterwards, which must not fail.
+        """
+        if host is None and port is None:
+            raise ValueError("a server needs a host or a port, a path, or a socket")
+        port = int(port or 0)
+        found = await _resolve(host, family, flags)
+        families = {address[0] for address in found}
+        if families == {socket.AF_INET} and port in self._dual_ports and self._dual_ports[port] is ssl:
+            return []
+        has_ipv4 = any(bound.family == socket.AF_INET and bound.getsockname()[1] == port for bound in self.sockets)
+        ipv6_only = has_ipv4 or socket.AF_INET in families or family == socket.AF_INET6
+        bind = partial(bound_socket, reuse_address=reuse_address is not False, ipv6_only=ipv6_only, **options)
+        sockets = bind_all(found, port, bind)
+        bound_host, bound_port = sockets[0].getsockname()[:2]
+        if bound_host == "::" and not ipv6_only:
+            self._dual_ports[bound_port] = ssl
+        return sockets
 
     def disown(self) -> None:
         """In a forked child, detach from the sockets that this server has bound, so that only the parent serves them.

@@ -20,7 +20,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import wait
 from multiprocessing.context import BaseContext
@@ -32,10 +32,11 @@ from orbit_lite._runtime.host import need_threads
 from orbit_lite._system import PATIENCE
 from orbit_lite._system.processes import START_METHOD
 from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop, surviving_hang_up
-from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket, check_unshadowed, has_listener
+from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.link.sockets import keep_from_children
+from orbit_lite.rpc.server._binding import bind_for_workers
 
 if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
@@ -125,41 +126,13 @@ def run_workers(
         raise ConfigurationError("run_workers in a coroutine would stop its event loop")
     need_threads("a worker")
     multiprocessing.freeze_support()  # or each worker that a frozen program spawns would start workers
-    with _bind(host, port) as reserved:
+    with bind_for_workers(host, port) as reserved:
         bound = reserved.getsockname()[1]
         log.info("%d workers on port %d", workers, bound)
         if on_bound is not None:
             on_bound(bound)
         context = multiprocessing.get_context(start_method or START_METHOD)
         _Supervisor([partial(_run_main, main, grace)] * workers, reserved, grace, context).run()
-
-
-def _bind(host: str | None, port: int) -> socket.socket:
-    """Bind the port on which the worker processes will serve, and return the socket.
-
-    If the system can spread a port's connections over several sockets (SO_REUSEPORT), each worker listens on a
-    socket of its own. The returned socket then only reserves the port. On other systems the returned socket
-    listens, and all workers accept connections from it.
-    """
-    try:
-        family, _, _, _, address = socket.getaddrinfo(
-            host or "0.0.0.0",  # noqa: S104  # all interfaces, as `Server.start` has it
-            port,
-            type=socket.SOCK_STREAM,
-            flags=socket.AI_PASSIVE,
-        )[0]
-        check_unshadowed(family, address)
-        is_shared = BALANCES_PORTS and has_listener(family, address)
-        with ExitStack() as undo:
-            sock = undo.enter_context(bound_socket(family, address, reuse_port=BALANCES_PORTS))
-            if not BALANCES_PORTS:
-                sock.listen(socket.SOMAXCONN)
-            undo.pop_all()
-        if is_shared:
-            log.warning("another program serves port %d, too: it gets some of the connections until it stops", port)
-        return sock
-    except OSError as error:
-        raise IoError(f"cannot listen on {host or '*'}:{port}: {error.strerror or error}") from error
 
 
 # ---------------------------------------------------------------- the parent

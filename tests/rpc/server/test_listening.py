@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from orbit_lite._system.listening import create_server
+from orbit_lite._system.sockets import bound_socket
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.rpc.server.listening import Listeners, most_files
 from tests import needs
@@ -57,12 +57,12 @@ async def test_a_free_port_is_the_same_for_ipv4_and_ipv6(is_first_taken: bool, m
         pytest.skip("loopback has no IPv6")
     rivals: list[socket.socket] = []
 
-    async def create_after_rival(make, hosts, port, **options):
-        if port and is_first_taken and not rivals:
-            rivals.append(socket.create_server(("127.0.0.1", port)))
-        return await create_server(make, hosts, port, **options)
+    def bind_after_rival(family, address, **options):
+        if address[1] and is_first_taken and not rivals:
+            rivals.append(socket.create_server(address, family=family))
+        return bound_socket(family, address, **options)
 
-    monkeypatch.setattr("orbit_lite.rpc.server.listening.create_server", create_after_rival)
+    monkeypatch.setattr("orbit_lite.rpc.server.listening.bound_socket", bind_after_rival)
     async with Server([]) as server:
         await server.start(port=0, flags=0)  # without AI_PASSIVE, no host means both loopback addresses
         for rival in rivals:

@@ -62,8 +62,8 @@ async def main(worker):
 if __name__ == "__main__":
     logging.basicConfig(format="log %(message)s", stream=sys.stdout)
     if "unshared" in sys.argv:
-        from orbit_lite.rpc.server import workers
-        workers.BALANCES_PORTS = False
+        from orbit_lite.rpc.server import _binding, workers
+        workers.BALANCES_PORTS = _binding.BALANCES_PORTS = False
     if "handles" in sys.argv:
         signal.signal(signal.SIGHUP, lambda *_: say("hung up"))
     if "terminal" in sys.argv:

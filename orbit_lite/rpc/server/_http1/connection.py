@@ -10,7 +10,8 @@ from typing import Any
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from orbit_lite._runtime.loop_hooks import reset_after_fork
-from orbit_lite.rpc.link.sockets import disconnect
+from orbit_lite.rpc.link.settings import ConnectionSettings
+from orbit_lite.rpc.link.sockets import disconnect, tune, unmapped
 
 __all__ = ["Connection"]
 
@@ -28,18 +29,23 @@ class Connection(H11Protocol):
     Args:
         most: the port's connection limit. A connection beyond it evicts the connection that has waited longest for a
             request.
+        tcp: has the options of the socket.
     """
 
-    def __init__(self, *settings: Any, most: int, **more: Any) -> None:
+    def __init__(self, *settings: Any, most: int, tcp: ConnectionSettings | None = None, **more: Any) -> None:
         super().__init__(*settings, **more)
         self.logger = _log  # `uvicorn.error` belongs to the user's own uvicorn, if there is one
         self.access_log = False
         self._most = most
+        self._tcp = tcp or ConnectionSettings(client=False)
         self._waiting: asyncio.TimerHandle | None = None
         self._since = time.monotonic()  # uvloop's clock has only milliseconds, too few to order connections
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        tune(transport.get_extra_info("socket"), self._tcp)
+        if self.client is not None:
+            self.client = unmapped(self.client[0]), self.client[1]
         reset_after_fork[self] = Connection._disown
         self._await_request()
         if len(self.connections) > self._most:

@@ -9,19 +9,20 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._runtime.host import need_ssl
 from orbit_lite._system.listening import ThreadListener, create_server
+from orbit_lite._system.sockets import BACKLOG
+from orbit_lite.rpc.link.settings import ConnectionSettings
+from orbit_lite.rpc.rpc_config import ServerConfig
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
     from uvicorn.server import ServerState
 
-#: Most connections that the system queues for us.
-_BACKLOG = 1024
 _MOST_HEADER_BYTES = 16 << 10
 #: Seconds between two looks whether the last responses have been sent.
 _POLL = 0.02
@@ -36,6 +37,7 @@ class HttpPort:
         max_connections: a connection beyond this number evicts the connection that has been idle longest.
         max_idle: the seconds in which a new connection must send its first request, and an old connection the next.
         grace: the seconds for unfinished responses when the port closes.
+        config: has the options of accepted sockets.
     """
 
     application: Callable[[Any, Any, Any], Awaitable[None]]
@@ -44,6 +46,7 @@ class HttpPort:
     max_connections: int
     max_idle: int
     grace: float
+    config: ServerConfig = field(default_factory=ServerConfig)
     ssl: SSLContext | None = None
 
     def __post_init__(self) -> None:
@@ -75,12 +78,15 @@ class HttpPort:
         )
         config.load()
         state = self._state = ServerState()
+        tcp = ConnectionSettings(
+            client=False, keep_alive_timeout=self.config.keep_alive_timeout, tcp_keepalive=self.config.tcp_keepalive
+        )
 
         def connect() -> asyncio.Protocol:
-            return Connection(config, state, {}, most=self.max_connections)
+            return Connection(config, state, {}, most=self.max_connections, tcp=tcp)
 
         self._server = await create_server(
-            connect, sock=listener, backlog=min(self.max_connections, _BACKLOG), ssl=self.ssl
+            connect, sock=listener, backlog=min(self.max_connections, BACKLOG), ssl=self.ssl
         )
 
     async def close(self) -> None:
