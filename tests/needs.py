@@ -13,6 +13,15 @@ import pytest
 _IS_WINDOWS = sys.platform == "win32"
 _HAS_DJANGO_6 = any(int(found.version.partition(".")[0]) >= 6 for found in distributions(name="django"))
 
+
+def _has_ipv6():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
 django_tasks = pytest.mark.skipif(not _HAS_DJANGO_6, reason="`django.tasks` needs Django 6, and that Python 3.12")
 any_django_tasks = pytest.mark.skipif(
     not _HAS_DJANGO_6 and not any(distributions(name="django-tasks")), reason="it needs Django 6, or django-tasks"
@@ -20,6 +29,7 @@ any_django_tasks = pytest.mark.skipif(
 signals = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no signals to send, such as SIGTERM and SIGSTOP")
 fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system can neither fork nor replace a process")
 unix_sockets = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="this Python has no Unix sockets")
+ipv6 = pytest.mark.skipif(not _has_ipv6(), reason="loopback has no IPv6")
 posix_files = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no modes, owners, FIFOs or links for every user")
 shell = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no POSIX shell, and no pseudo-terminals")
 limits = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no limits of resources to read or set")

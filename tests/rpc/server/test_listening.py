@@ -49,12 +49,9 @@ def test_the_number_of_files_is_the_processes_own(monkeypatch: pytest.MonkeyPatc
     assert most_files() is None
 
 
+@needs.ipv6
 @pytest.mark.parametrize("is_first_taken", [False, True])
 async def test_a_free_port_is_the_same_for_ipv4_and_ipv6(is_first_taken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("loopback has no IPv6")
     rivals: list[socket.socket] = []
 
     def bind_after_rival(family, address, **options):
@@ -71,3 +68,22 @@ async def test_a_free_port_is_the_same_for_ipv4_and_ipv6(is_first_taken: bool, m
         for host in ("127.0.0.1", "::1"):
             async with Channel(host, server.port) as channel:
                 await channel.connect()
+
+
+@needs.ipv6
+@pytest.mark.parametrize("hosts", [["::"], ["::", "0.0.0.0"], ["0.0.0.0", "::"], [["::", "0.0.0.0"]]])  # noqa: S104
+async def test_the_wildcard_of_ipv6_serves_both_families_alone_and_beside_that_of_ipv4(hosts):
+    async with Server([]) as server:
+        for host in hosts:
+            await server.start(host, server.port or 0)
+        for host in ("127.0.0.1", "::1"):
+            async with Channel(host, server.port) as channel:
+                await channel.connect()
+
+
+@needs.ipv6
+async def test_a_server_that_names_the_family_ipv6_leaves_ipv4_to_others():
+    async with Server([]) as first, Server([]) as second:
+        await first.start("127.0.0.1", 0)
+        await second.start("::", first.port, family=socket.AF_INET6)
+        assert second.addresses == (f"[::]:{first.port}",)
