@@ -12,6 +12,7 @@ cluster.tar.xz the same in the dump of a cluster on PostgreSQL alone, with its d
 jobs.tar.xz    runs of jobs and of Django's tasks, and the shared secret of replicas
 outbox.tar.xz  the table of Django's outbox in SQLite, and the runs of a busy node
 notes.tar.xz   the notes on where a project's runs are
+rests.tar.xz   a scheduled call that rests after crashes
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """
@@ -29,6 +30,7 @@ from pathlib import Path
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 from releases import EARLIER, RELEASES, environment, python, unpack
+from releases.fuse import CRASHED
 
 SCHEMA = "orbit_recorded"
 
@@ -104,6 +106,20 @@ def record_notes(code: Path, file: Path) -> None:
         pack(Path(files), file)
 
 
+def record_rests(code: Path, file: Path) -> None:
+    with tempfile.TemporaryDirectory() as files:
+        for crashes in range(5):
+            try:
+                run(code, Path(files), "writing", "rests", str(crashes))
+            except subprocess.CalledProcessError as error:
+                if error.returncode != CRASHED:
+                    raise
+            else:
+                pack(Path(files), file)
+                return
+    raise SystemExit("the call that crashes its node has not begun to rest")
+
+
 def main(commit: str = RELEASES[-1]) -> None:
     folder = EARLIER / commit
     folder.mkdir(parents=True)  # a recording is never replaced
@@ -128,6 +144,8 @@ def main(commit: str = RELEASES[-1]) -> None:
             record_outbox(code, folder / "outbox.tar.xz")
         if commit in RELEASES[7:]:
             record_notes(code, folder / "notes.tar.xz")
+        if commit in RELEASES[8:]:
+            record_rests(code, folder / "rests.tar.xz")
 
 
 if __name__ == "__main__":

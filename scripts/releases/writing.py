@@ -239,6 +239,25 @@ async def write_notes() -> None:
         note.write_text(note.read_text().replace(str(here), "HERE"))
 
 
+async def write_rests(crashes: str) -> None:
+    """Leave `rests`, with a scheduled call that rests. Until it does, the call ends this process: run it again.
+
+    Args:
+        crashes: how many processes the call has ended. Each crash puts the clock a minute ahead.
+    """
+    from releases.fuse import Fuse  # noqa: PLC0415  # the first release cannot import it
+
+    time.time_ns = lambda before=time.time_ns: before() + int(crashes) * 60 * 10**9
+    Fuse.is_fatal = True
+    node = OrbitNode(node_id="one", port=0, data_dir="rests", actors=[Fuse])
+    await node.start()
+    fuse = node.actor(Fuse, "a")
+    if crashes == "0":
+        await fuse.light()
+    while not any(await fuse.problems()):  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
+
+
 async def write_etcd(url: str) -> None:
     """Leave `etcd.json`: the keys of a cluster with one node."""
     from orbit_lite.etcd import Etcd  # noqa: PLC0415  # as above
