@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -42,7 +41,6 @@ async def make_app(named: Mapping[str, object], cleanup: AsyncExitStack) -> Serv
         if isinstance(made, ServerApp):
             if app is not None:
                 raise ConfigurationError(f"{name} is a second ServerApp: put all services into one")
-            _check_options(name, made)
             app = made
             made = made.services
         listed: list[Any] = list(made) if isinstance(made, list | tuple) else [made]
@@ -80,8 +78,3 @@ def _check_service(name: str, value: object) -> None:
         f"{name} gives a value of type {type(value).__name__}, which is no service: "
         "a service derives from a generated class whose name ends in Base"
     )
-
-
-def _check_options(name: str, app: ServerApp) -> None:
-    if inspect.iscoroutinefunction(app.guard):  # nobody would await it, so it would allow every call
-        raise ConfigurationError(f"the guard of {name} is an `async def`: write a plain function, or an interceptor")

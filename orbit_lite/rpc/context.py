@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 from weakref import ref
 
 from orbit_lite._text import ip_of
@@ -104,6 +104,8 @@ class CallContext:
     """The call that is being served. The reference is weak because the call refers to this context."""
     identity: Caller | None = None
     """The caller, identified by a certificate or a token; None if the server does not authenticate."""
+    asgi_scope: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
+    """The ASGI scope of the HTTP request, with what the host application has put there; None for a native call."""
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None:
         """Send this metadata before the first reply. Raises MetadataError, and Internal if the first reply was sent."""

@@ -38,7 +38,6 @@ async def test_each_form_gives_the_service(value):
         ([GrpcHealthService], r"write GrpcHealthService\(\)"),
         (Server([]), "ServerApp instead"),
         (lambda database: None, "missing 1 required"),
-        (ServerApp([SERVICE], guard=coroutine), "async def"),
         (ServerApp([SERVICE]), "second ServerApp"),
     ],
 )

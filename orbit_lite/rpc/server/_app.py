@@ -25,7 +25,7 @@ class ServerApp:
     Attributes:
         services: the services to serve.
         config: the server's limits and timeouts.
-        guard: checks each call before its handler runs, and refuses it by raising an error.
+        guard: checks each call before its handler runs, and refuses it by raising an error or returning False.
         interceptors: run around every handler. The first is the outermost.
         tracing: makes a span for each call.
     """

@@ -15,6 +15,7 @@ from grpclib.const import Status as GrpclibStatus
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
+from orbit_lite.rpc.server._guards import run_guards
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.tls import Caller
@@ -22,7 +23,7 @@ from orbit_lite.rpc.wire.metadata import Metadata
 
 __all__ = ["for_both_servers"]
 
-_Guard = Callable[[CallContext], None]
+_Guard = Callable[[CallContext], object]
 _Recognise = Callable[[Mapping[str, Any] | None], Caller | None]
 
 
@@ -64,7 +65,8 @@ class _Adapter:
             peer = Peer(host, port, certificate, self.recognise(certificate))
             context = CallContext(self.path, peer, Metadata(stream.metadata))
             with call_scope(context):
-                self.guard(context)
+                if (pending := run_guards([self.guard], context)) is not None:
+                    await pending.wait()
                 await self.handle(stream)
         except OrbitError as error:
             reply = status_of(error)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import cached_property
 from time import monotonic
 from typing import Any, Generic, TypeVar, cast
@@ -240,6 +240,7 @@ class ServerCall(Generic[Q, R]):
                 head.user_agent,
                 ref(self),
                 self.caller,
+                self.asgi_scope,
             )
         return context
 
@@ -274,6 +275,11 @@ class ServerCall(Generic[Q, R]):
     def user_agent(self) -> str | None:
         """Name and version of the caller's gRPC library."""
         return self._head.user_agent
+
+    @property
+    def asgi_scope(self) -> Mapping[str, Any] | None:
+        """The ASGI scope of the HTTP request, with what the host application has put there; None for a native call."""
+        return getattr(self.stream.h2, "asgi_scope", None)  # over plain HTTP, `h2` is a `ServerFlow`
 
     @property
     def is_over(self) -> bool:

@@ -17,8 +17,9 @@ from orbit_lite.rpc.server.shortcut import Shortcut
 
 __all__ = ["Guard", "Route", "Servable", "routes_of"]
 
-#: Decides whether a call may run, before its request is read.
-Guard: TypeAlias = Callable[[ServerCall[Any, Any]], None]
+#: Decides whether a call may run, before its request is read. It refuses by raising, or by returning False.
+#: An awaitable result is awaited.
+Guard: TypeAlias = Callable[[ServerCall[Any, Any]], object]
 
 
 class Servable(Protocol):

@@ -45,6 +45,7 @@ from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server._app import ServerApp, server_arguments
+from orbit_lite.rpc.server._guards import run_guards
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import _log_late, status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
@@ -114,10 +115,11 @@ class Server:
     Args:
         handlers: the services to serve, or a `ServerApp`. Pass no argument that the app has, too.
         config: a `ServerConfig`, or grpclib's `Configuration`.
-        guard: a function that checks each call before its handler runs. If it raises, the client gets that error:
-            the handler does not run, and the request is not even decoded. If the service has a `__guard__` method,
-            that is called after `guard`. A service may also offer `__shortcuts__`, fast handlers that answer a
-            batch of requests with equal headers. Before such a handler, the guards run once for the whole batch.
+        guard: a function that checks each call before its request is decoded. It may be asynchronous.
+            It refuses the call by raising an error, which the client gets, or by returning False.
+            If the service has a `__guard__` method, that is called after `guard`.
+            A service may also offer `__shortcuts__`, fast handlers that answer a batch of requests with equal
+            headers. Before such a handler, synchronous guards run once for the whole batch.
         interceptors: run around every handler. The first is the outermost.
         count: whether to keep statistics of each method, in `stats`.
         tracing: makes a span for each call.
@@ -474,8 +476,11 @@ class Server:
             self._calls[task] = call
         try:
             enter_call(call)
-            for guard in route.guards:
-                guard(call)
+            if route.guards and (pending := run_guards(route.guards, call)) is not None:
+                route.shortcut = None  # a shortcut cannot wait
+                await pending.wait()
+                if call.is_over:  # a guard has sent a status itself, or has caught its cancellation
+                    return
             backlog = stream.connection.backlog
             if backlog.replies and (not await stream.wait_for_turn() or self._is_crowded(stream)):
                 call.finish(_CROWDED)

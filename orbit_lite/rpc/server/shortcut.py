@@ -6,6 +6,7 @@ gets this request and the rest of the run, so the order stays. Each request has 
 
 The requests of a run have arrived together and have the same headers. So they share one `ServerCall`, and the guards
 check only that. A call that ends in an unusual way gets its own, so that only `Server` has the rules for that.
+If a guard has to wait, the handler gets the whole run, and the guards start again for each request.
 
 tests/rpc/server/test_shortcut.py compares both paths.
 """
@@ -24,6 +25,7 @@ from orbit_lite.http2.streams import CLOSED
 from orbit_lite.rpc.context import enter_call
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.server._guards import run_guards
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.headers import OK, OK_TRAILERS, RESPONSE_HEAD, RequestHead
@@ -68,7 +70,7 @@ class Shortcut:
     __slots__ = ("_answer", "_guards", "pause")
 
     def __init__(
-        self, answer: Callable[[bytes], bytes | None], guards: tuple[Callable[[ServerCall[Any, Any]], None], ...]
+        self, answer: Callable[[bytes], bytes | None], guards: tuple[Callable[[ServerCall[Any, Any]], object], ...]
     ) -> None:
         self._answer = answer
         self._guards = guards
@@ -90,12 +92,12 @@ class Shortcut:
         stats = served.stats or MethodStats()
         context = copy_context()
         context.run(enter_call, call)
-        refusals: list[BaseException] = []
+        obstacles: list[Remainder | None] = []
         try:
             if self._guards:
-                start_now(connection.loop, self._check(call, context, refusals))
-            if refusals:
-                return 0, Remainder(call, refusals.pop())
+                start_now(connection.loop, self._check(call, context, obstacles))
+            if obstacles:
+                return 0, obstacles.pop()
             done, remainder = context.run(self._take, connection, call, run, stats, served)
         finally:
             call.status, call.has_ended = OK, True  # for tasks that the calls have started
@@ -108,12 +110,15 @@ class Shortcut:
             self.pause = PAUSE
         return done, remainder
 
-    async def _check(self, call: ServerCall[bytes, bytes], context: Context, refusals: list[BaseException]) -> None:
+    async def _check(self, call: ServerCall[bytes, bytes], context: Context, obstacles: list[Remainder | None]) -> None:
+        """Run the guards. Append a `Remainder` to `obstacles` if a guard refuses, and None if a guard has to wait."""
         try:
-            for guard in self._guards:
-                context.run(guard, call)  # the calls inherit the variables that it sets
+            pending = context.run(run_guards, self._guards, call)  # the calls inherit the variables that guards set
+            if pending is not None:
+                pending.discard()
+                obstacles.append(None)
         except BaseException as error:  # noqa: BLE001  # the remainder raises it
-            refusals.append(error)
+            obstacles.append(Remainder(call, error))
 
     async def _run(self, request: bytes, outcomes: list[Any]) -> None:
         """Run the fast handler on one request, and append its reply or exception to `outcomes`.

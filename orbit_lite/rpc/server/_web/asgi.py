@@ -108,7 +108,7 @@ class AsgiServer(Server):
         except HttpRefusal as refusal:
             return await answer(receive, send, *self._response_to(scope, refusal))
         form = request.form(request.content_type, request.headers, self.config.max_message_size)
-        flow = ServerFlow(form, self._origin_of(request.headers), is_json=request.is_json)
+        flow = ServerFlow(scope, form, self._origin_of(request.headers), is_json=request.is_json)
         peer = WebPeer(*scope.get("client") or ())
         backlog = _WebBacklog(self._load)
         backlog.owner = peer.host

@@ -7,8 +7,9 @@ handler's. So a call can end, and a client can leave, whatever the others wait f
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from typing import Any
 
 from orbit_lite.background import create_task
 from orbit_lite.rpc.link._budget import Reply
@@ -29,11 +30,13 @@ class ServerFlow(Flow):
     """Reads the request of one call, and writes its response.
 
     Args:
+        scope: the request's ASGI scope.
         origin: the request's origin if it is allowed, else None.
         is_json: whether the call's messages are JSON.
     """
 
-    def __init__(self, form: Form, origin: str | None, *, is_json: bool) -> None:
+    def __init__(self, scope: Mapping[str, Any], form: Form, origin: str | None, *, is_json: bool) -> None:
+        self.asgi_scope = scope
         self.is_json = is_json
         self._form = form
         self._origin = origin

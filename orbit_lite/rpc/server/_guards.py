@@ -1,0 +1,86 @@
+"""Runs the guards of a call, and decides what their results mean. Every server and every fast path uses this module."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import AsyncContextDecorator, ContextDecorator
+from dataclasses import dataclass
+from functools import lru_cache
+from inspect import isawaitable
+from typing import Any
+
+from orbit_lite.rpc.wire.errors import PermissionDenied
+
+#: What a function with `yield` returns, also behind `contextmanager` or `asynccontextmanager`. Its body has not run.
+_GENERATORS = Generator, AsyncGenerator, ContextDecorator, AsyncContextDecorator
+
+
+def run_guards(guards: Iterable[Callable[[Any], object]], call: object) -> PendingGuards | None:
+    """Run guards in order, until a guard has to wait. Return None if all have admitted the call.
+
+    This is no coroutine, since most guards never wait, and a shortcut cannot wait.
+
+    Raises:
+        PermissionDenied: a guard has returned False.
+        TypeError: a guard is a generator.
+    """
+    remaining = iter(guards)
+    for guard in remaining:
+        result = guard(call)
+        if result is not None and result is not True and _must_wait_for(result):
+            return PendingGuards(result, remaining, call)
+    return None
+
+
+@dataclass(slots=True)
+class PendingGuards:
+    """The guards that have not decided about a call yet.
+
+    Attributes:
+        result: the awaitable, or the future of a thread, that the current guard has returned.
+        remaining: the guards after the current guard.
+        call: the argument of each guard.
+    """
+
+    result: Any
+    remaining: Iterator[Callable[[Any], object]]
+    call: object
+
+    async def wait(self) -> None:
+        """Return when all guards have admitted the call. Raises like `run_guards`."""
+        while True:
+            awaited = self.result
+            self.result = await (asyncio.wrap_future(awaited) if isinstance(awaited, Future) else awaited)
+            # Some objects, such as the pools of databases, give themselves whenever they are awaited.
+            if self.result is awaited or not _must_wait_for(self.result):
+                break
+        if (pending := run_guards(self.remaining, self.call)) is not None:
+            await pending.wait()
+
+    def discard(self) -> None:
+        """Give up without a decision. A future is not cancelled, since other calls may share it."""
+        if isinstance(self.result, Coroutine):
+            self.result.close()
+
+
+def _must_wait_for(result: object) -> bool:
+    """Return whether a guard's decision is still to come. Raises like `run_guards` if the result refuses the call."""
+    if result is False:
+        raise PermissionDenied("a guard has refused the call")
+    kind: type = type(result)  # `isinstance` would evaluate a lazy object, such as Django's user
+    if _is_final(kind):
+        return False
+    if isawaitable(result) or isinstance(result, Future):
+        return True
+    raise TypeError(
+        f"a guard must not be a generator, whose body would never run, but it has returned {result!r}: "
+        "remove its `yield`, or make it an interceptor"
+    )
+
+
+@lru_cache(maxsize=64)
+def _is_final(kind: type) -> bool:
+    """Return whether a guard that returns an object of this class has run to its end."""
+    return not issubclass(kind, (Awaitable, Future, *_GENERATORS))

@@ -1,0 +1,148 @@
+"""A service behind two guards. The metadata `server` and `service` choose the form that each guard has for a call."""
+
+import asyncio
+import types
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+
+from probe import Note, Probe, record
+
+from orbit_lite.rpc import ServerApp, Unauthenticated, current_call
+from orbit_lite.rpc.server._on_grpclib import for_both_servers
+
+user = ContextVar("user", default="nobody")
+threads = ThreadPoolExecutor(1)
+
+
+def plain(call):
+    match call.metadata["verdict"]:
+        case "raise":
+            raise Unauthenticated("who are you?")
+        case "crash":
+            raise LookupError("no database")
+        case "log in":
+            return user.set("Ada")
+        case verdict:
+            return {"False": False, "True": True, "None": None, "0": 0, "model": Model()}[verdict]
+
+
+async def coroutine(call):
+    await asyncio.sleep(0)
+    return plain(call)
+
+
+async def forgotten_await(call):
+    return coroutine(call)
+
+
+@types.coroutine
+def old_coroutine(call):
+    return (yield from coroutine(call))
+
+
+class Lookup:
+    def __init__(self, call):
+        self.call = call
+
+    def __await__(self):
+        return coroutine(self.call).__await__()
+
+
+class Model:
+    """Awaiting it gives the same object, as with some models and clients of databases."""
+
+    def __await__(self):
+        return asyncio.sleep(0, self).__await__()
+
+
+def generator(call):
+    yield plain(call)
+
+
+async def async_generator(call):
+    yield plain(call)
+
+
+async def endless(call):
+    try:
+        record(f"{call.metadata['id']} waits")
+        await asyncio.Event().wait()
+    finally:
+        record(f"{call.metadata['id']} cancelled")
+
+
+async def stubborn(call):
+    with suppress(asyncio.CancelledError):
+        await endless(call)
+
+
+FORMS = {
+    "plain": plain,
+    "coroutine": coroutine,
+    "forgotten await": forgotten_await,
+    "old coroutine": old_coroutine,
+    "awaitable": Lookup,
+    "task": lambda call: asyncio.ensure_future(coroutine(call)),
+    "thread": lambda call: threads.submit(plain, call),
+    "generator": generator,
+    "async generator": async_generator,
+    "awaited generator": lambda call: asyncio.sleep(0, generator(call)),
+    "context manager": contextmanager(generator),
+    "interceptor": asynccontextmanager(async_generator),
+    "endless": endless,
+    "stubborn": stubborn,
+    "patient": lambda call: asyncio.sleep(0),
+    "scope": lambda call: call.asgi_scope is current_call().asgi_scope,
+    None: lambda call: None,
+}
+
+
+class Guarded(Probe):
+    def __guard__(self, call):
+        return FORMS[call.metadata.get("service")](call)
+
+    def __mapping__(self):
+        return for_both_servers(super().__mapping__(), self.__guard__, lambda certificate: None)
+
+    async def handle(self, stream):
+        record(f"{stream.metadata['id']} handled for {user.get()}")
+        await super().handle(stream)
+
+
+class Scopes(Guarded):
+    name = "laws.Scopes"
+
+    async def handle(self, stream):
+        await stream.recv_message()
+        scope = current_call().asgi_scope
+        await stream.send_message(Note("none" if scope is None else f"{scope['path']} {scope['client'][1]}"))
+
+
+class Shortened(Guarded):
+    """Has a shortcut. Its guard changes its form while a client's headers stay the same, as with a cache."""
+
+    message_type = bytes
+
+    def __init__(self, form):
+        self.name = f"laws.{form.replace(' ', '_')}"
+        self.form = form
+        self.has_shortened = False
+
+    def __guard__(self, call):
+        return FORMS[self.form](call) if self.has_shortened else None
+
+    def __shortcuts__(self):
+        return {f"/{self.name}/UNARY_UNARY": self.shorten}
+
+    def shorten(self, request):
+        self.has_shortened = True
+        return b"shortened"
+
+
+def guard(call):
+    return FORMS[call.metadata.get("server")](call)
+
+
+app = ServerApp([Guarded(), Scopes(), *[Shortened(form) for form in FORMS if form]], guard=guard)
+with_async_def = ServerApp([Guarded()], guard=coroutine)
