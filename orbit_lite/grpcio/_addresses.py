@@ -37,6 +37,8 @@ def endpoints_of(target: str, *, tls: bool) -> list[Endpoint]:
     if (path := _path_of(target)) is not None:
         return [Endpoint(None, None, path, tls)]
     scheme, _, rest = target.partition(":")
+    if scheme.lower().startswith("grpc-web+"):
+        return [Endpoint.parse(target)]
     names = [target]
     if scheme in ("xds", "google-c2p", "vsock") and not rest.isdigit():
         missing("vsock" if scheme == "vsock" else "xDS")()

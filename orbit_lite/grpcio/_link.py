@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import chain
 from math import inf
 from time import monotonic
@@ -21,6 +22,8 @@ from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._interfaces import ChannelConnectivity
 from orbit_lite.grpcio._metadata import text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options
+from orbit_lite.grpcio._tls import channel_context
+from orbit_lite.grpcio._web import WEB_VARIABLE, with_web
 from orbit_lite.rpc.client._calls.attempts import RetryRules
 from orbit_lite.rpc.client.balance.course import Plan
 from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -52,17 +55,23 @@ class Settings:
     """The target and options of a grpcio channel, converted to the settings of `orbit_lite.rpc`.
 
     `settings_of` adds the credentials.
+
+    Args:
+        web: the value of the variable ORBIT_GRPC_WEB.
     """
 
     credentials: ChannelCredentials
     shown: Credentials
 
-    def __init__(self, target: str, given: Any, compression: Any, *, has_tls: bool) -> None:
+    def __init__(self, target: str, given: Any, compression: Any, web: str, *, has_tls: bool) -> None:
         self.target = target
         options = self.options = Options(given, compression)
-        self.endpoints: list[Endpoint] = []
+        named: list[Endpoint] = []
         with suppress(ParseError):  # the calls fail with it, as in grpcio
-            self.endpoints = endpoints_of(self.target, tls=has_tls)
+            named = endpoints_of(self.target, tls=has_tls)
+        self.endpoints = with_web(named, web, tls=has_tls)
+        #: Whether any endpoint is called by gRPC-Web. The channel then refuses streams of requests.
+        self.is_web = any(one.web_prefix is not None for one in self.endpoints)
         override, authority = options.text("ssl_target_name_override"), options.text("default_authority")
         self.authority = authority or override or "".join(one.authority for one in self.endpoints[:1])
         if not (authority or override or self.target.endswith(":443")):
@@ -70,6 +79,9 @@ class Settings:
         self.host = split(override or self.authority)[0]
         agents = options.text("primary_user_agent"), USER_AGENT, options.text("secondary_user_agent")
         self.user_agent = " ".join(filter(None, agents))
+        for text in (self.authority, self.user_agent) if self.is_web else ():
+            if not (text.isascii() and text.isprintable()):  # a line break would begin another header of HTTP/1.1
+                raise ValueError(f"with gRPC-Web, the authority and the user agent must be printable ASCII: {text!r}")
         proxy = options.text("http_proxy") or True
         self.proxy = bool(options.number("enable_http_proxy", 1)) and proxy
         self.retries = options.number("enable_retries", 1)
@@ -93,18 +105,23 @@ class Settings:
         """Return the balancer's target: a list of fixed addresses, or a resolver if names must be looked up."""
 
         async def resolve() -> list[Address]:
-            named = endpoints_of(self.target, tls=self.credentials.tls is not None)
+            named = self.endpoints or endpoints_of(self.target, tls=False)  # this raises the target's ParseError
             found: list[Any] = []
             for one in named:
-                found += await look_up(one) if one.has_host_name else [Address(one)]
+                found += await look_up(one) if _needs_lookup(one) else [Address(one)]
             if not all(is_allowed(one.url.host, self.credentials.local) for one in found):
                 raise ConnectError("local credentials do not allow this address")
             return found
 
         resolve.__name__ = self.target
-        has_names = any(one.has_host_name and self.shown.proxy_for(one) is None for one in self.endpoints)
+        has_names = any(_needs_lookup(one) and self.shown.proxy_for(one) is None for one in self.endpoints)
         is_fixed = self.endpoints and not has_names and self.credentials.local is None
         return [Address(one) for one in self.endpoints] if is_fixed else resolve
+
+
+def _needs_lookup(endpoint: Endpoint) -> bool:
+    """Return whether the balancer looks up the endpoint's host. With gRPC-Web, each new socket or `fetch` does that."""
+    return endpoint.has_host_name and endpoint.web_prefix is None
 
 
 #: Many programs make a channel for each request, always with the same arguments.
@@ -116,10 +133,17 @@ def settings_of(target: str, credentials: ChannelCredentials, options: Any, comp
     pairs = tuple((name, value) for name, value in options or ())
     is_constant = all(isinstance(part, _CONSTANTS) for part in chain([compression], *pairs))
     read = _remembered_settings if is_constant else Settings
-    settings = copy(read(text_of(target), pairs, compression, has_tls=credentials.tls is not None))
+    web = os.environ.get(WEB_VARIABLE, "")
+    settings = copy(read(text_of(target), pairs, compression, web, has_tls=credentials.tls is not None))
     settings.credentials = credentials
     proxy = credentials.local is None and settings.proxy
-    settings.shown = Credentials(credentials.tls() if credentials.tls else None, proxy=proxy)
+    make_tls = credentials.tls
+    if settings.is_web:
+        if credentials.local is not None:
+            raise ValueError("local credentials do not secure gRPC-Web: use TLS, or an insecure channel")
+        if make_tls is None and any(one.tls for one in settings.endpoints):
+            make_tls = partial(channel_context, None, None, None)
+    settings.shown = Credentials(make_tls() if make_tls else None, proxy=proxy)
     return settings
 
 
@@ -163,7 +187,8 @@ class Link(EndpointGroup):
             rules = rules._replace(retry=_ONCE, hedging=None)
         if wait_for_ready is not None:
             rules = rules._replace(wait_for_ready=wait_for_ready)
-        target = Target(Endpoint(settings.host, 443), settings.transport, settings.shown)
+        endpoint = Endpoint(settings.host, 443, web_prefix="" if settings.is_web else None)
+        target = Target(endpoint, settings.transport, settings.shown)
         scheme = "https" if settings.credentials.tls else "http"
         target.request_headers = RequestHeads(scheme, settings.authority, settings.user_agent, packed=packed).request
         target.url, target.packed = settings.target, packed

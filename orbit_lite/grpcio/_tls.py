@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Any
 
 from orbit_lite._runtime.host import ssl
+from orbit_lite._system import IS_PYODIDE
 from orbit_lite._system.tls import load_key
 from orbit_lite.grpcio._threads import call_back
 from orbit_lite.rpc.tls import FixedCredentials, client_context, default_trust, restrict_to_http2
@@ -44,8 +45,15 @@ def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, i
     return context
 
 
-def channel_context(roots: bytes | None, key: bytes | None, chain: bytes | None) -> ssl.SSLContext:
-    """Return the context that all channels with these credentials share. Raises ValueError."""
+def channel_context(roots: bytes | None, key: bytes | None, chain: bytes | None) -> ssl.SSLContext | None:
+    """Return the context that all channels with these credentials share, or None in Pyodide. Raises ValueError."""
+    if IS_PYODIDE:
+        if roots or key or chain or os.environ.get(_ROOTS_VARIABLE):
+            raise ValueError(
+                "in Pyodide, the browser handles TLS, and takes no certificates or keys from a program: "
+                f"call ssl_channel_credentials() without arguments, and leave {_ROOTS_VARIABLE} unset"
+            )
+        return None
     trust = ssl.SSLContext if roots is not None else default_trust(os.environ.get(_ROOTS_VARIABLE) or None)
     return _shared_context(roots, key, chain, (trust, os.environ.get(_CIPHERS_VARIABLE)))
 
