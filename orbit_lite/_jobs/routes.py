@@ -21,7 +21,7 @@ from orbit_lite._actors.workers import own_node
 from orbit_lite._client.blocking import BlockingClient
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._jobs.worker_client import client_of
-from orbit_lite.rpc.client._loop_thread import refuse_coroutines
+from orbit_lite._runtime.blocking import refuse_coroutines
 
 _Result = TypeVar("_Result")
 

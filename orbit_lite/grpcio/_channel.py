@@ -9,6 +9,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NoReturn, Self
 
+from orbit_lite._runtime.blocking import HOST
 from orbit_lite.background import start_thread
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio import _stubs
@@ -167,13 +168,13 @@ class Channel(BaseChannel):
     def _link(self) -> Link:
         if self._links.is_closed:
             raise ValueError("Cannot invoke RPC on closed channel!")
-        return self._links.on(shared_loop())
+        return self._links.on(HOST.loop or shared_loop())
 
     def _call(self, stub: _stubs.Stub, request: Any, options: tuple[Any, ...], blocks: bool) -> Any:
         rpc = ThreadRpc(stub, self._link(), options)
         try:
             rpc.start(request)
-            if stub.shape.client_streaming:
+            if stub.shape.client_streaming and not rpc.link.settings.is_web:  # gRPC-Web refuses the call
                 start_thread(partial(copy_context().run, _feed, rpc, request), "orbit-lite requests")
             if blocks:
                 rpc.wait()
@@ -233,7 +234,7 @@ class Promise(Future):
 
     def result(self, timeout: float | None = None) -> Any:
         try:
-            self.inner.exception(timeout)
+            HOST.wait_for(self.inner, timeout)
         except TimeoutError:
             raise api.FutureTimeoutError from None
         except concurrent.futures.CancelledError:

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from types import ModuleType, SimpleNamespace
 from typing import Any, NoReturn, TypeVar
 
-from orbit_lite.background import start_thread
+from orbit_lite._runtime.blocking import HOST
 from orbit_lite.grpcio import _channel, _failures, _handlers, _intercept, _server, aio
 from orbit_lite.grpcio._context import ThreadContext
 from orbit_lite.grpcio._credentials import ChannelCredentials
@@ -160,7 +160,7 @@ class _CallCore:
         return self._rpc.ends[0].details if self._rpc.ends else None
 
     def operate(self, operations: object, handle_event: Callable[[Any], object]) -> bool:
-        start_thread(lambda: handle_event(complete(self._rpc.read())), "orbit-lite reply")
+        HOST.start(lambda: handle_event(complete(self._rpc.read())), "orbit-lite reply")
         return True
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import operator
-import threading
 from collections import namedtuple
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -24,9 +23,10 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from orbit_lite._runtime.baton import in_place_of
+from orbit_lite._runtime.blocking import HOST
 from orbit_lite._runtime.eager import may_start_now, start_now
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
-from orbit_lite.background import create_task, spawn, start_thread
+from orbit_lite.background import create_task, spawn
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.grpcio._failures import describe, details_of_call
 from orbit_lite.grpcio._interfaces import AuthMetadataContext, StatusCode
@@ -39,7 +39,6 @@ from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.client._calls.driven import DrivenCall
 from orbit_lite.rpc.client.balance.course import Course
 from orbit_lite.rpc.client.balance.member import Member
-from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.link.stream import SLICE
@@ -418,7 +417,7 @@ class Rpc:
                 if not answer.done():
                     answer.set_result(((), error))
 
-        start_thread(ask, "orbit-lite credentials")
+        HOST.start(ask, "orbit-lite credentials")
         pairs, failure = await asyncio.wrap_future(answer)
         try:
             self._metadata = sendable([*self._metadata.items(), *(pairs or ())])
@@ -550,21 +549,8 @@ class BaseCall:
     __str__ = __repr__
 
 
-class _Blocked:
-    """A lock on which a thread blocks until the event loop wakes it.
-
-    Tasks wait for a `Wakeup` instead. Both classes have the same methods for waking the waiter, so the event loop need
-    not distinguish threads from tasks.
-    """
-
-    def __init__(self) -> None:
-        self.lock = threading.Lock()
-        self.lock.acquire()
-        self.fire = self.fire_soon = self.lock.release
-
-
 class ThreadRpc(Rpc):
-    """A client call for a program that runs in other threads than the call's event loop. Its waits block."""
+    """A client call for a program that runs outside the call's event loop. Its waits block."""
 
     def _on_loop(self, work: Callable[[], object]) -> None:
         self.link.loop.call_soon_threadsafe(work)
@@ -599,8 +585,8 @@ class ThreadRpc(Rpc):
                 return False
             if not can_wait_for(self.link.loop):
                 self.end(Outcome(StatusCode.UNAVAILABLE, "cannot wait in the transport's thread, or after its end"))
-            self._waiters[waiter := _Blocked()] = is_met
+            self._waiters[waiter := HOST.waiter()] = is_met
             if not self.ends and not is_met():  # the loop may have missed this waiter
-                waiter.lock.acquire(timeout=min(left, PATIENCE or 3600.0))
+                waiter.wait(timeout=min(left, HOST.patience))
             self._waiters.pop(waiter, None)
         return True

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite._runtime.baton import is_borrowing, lend
+from orbit_lite._runtime.blocking import HOST
 from orbit_lite._runtime.greenlets import run_loop
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite._runtime.loop_hooks import reset_after_fork
@@ -26,8 +27,6 @@ log = logging.getLogger("orbit_lite.grpcio")
 
 T = TypeVar("T")
 
-#: Seconds that the thread of a `Worker` waits for another job.
-_LINGER = 1.0
 #: The first entry gives this process's loop. A list settles a race without a lock, which a fork could leave locked.
 _starts: list[Future[asyncio.AbstractEventLoop]] = []
 in_forked_child(_starts.clear)
@@ -59,9 +58,12 @@ def shared_loop() -> asyncio.AbstractEventLoop:
 def can_wait_for(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether this thread can block until the event loop has done some work, without a deadlock.
 
-    A finalizer often cannot: it may run in the loop's own thread, or after the loop has ended.
+    A finalizer often cannot: it may run in the loop's own thread, or after the loop has ended. Only the host's own
+    loop goes on while a caller in its thread waits.
     """
-    return running_loop() is not loop and not is_borrowing(loop) and not sys.is_finalizing() and not loop.is_closed()
+    if running_loop() is loop:
+        return loop is HOST.loop
+    return not is_borrowing(loop) and not sys.is_finalizing() and not loop.is_closed()
 
 
 def _stop(start: Future[asyncio.AbstractEventLoop], end: asyncio.Event) -> None:
@@ -138,7 +140,7 @@ class Worker:
     def _wake(self) -> None:
         if not self._jobs.empty() and self._running.acquire(blocking=False):
             try:
-                start_thread(partial(self._work, self._jobs, self._running), "orbit-lite callbacks")
+                HOST.start(partial(self._work, self._jobs, self._running), "orbit-lite callbacks")
             except RuntimeError:
                 self._running.release()
                 log.exception("callbacks have to wait")
@@ -146,6 +148,6 @@ class Worker:
     def _work(self, jobs: queue.SimpleQueue[Any], running: threading.Lock) -> None:
         with suppress(queue.Empty, SystemExit):
             while True:
-                call_back(*jobs.get(timeout=_LINGER))
+                call_back(*jobs.get(timeout=HOST.linger))
         running.release()
         self._wake()

@@ -12,7 +12,8 @@ from contextlib import nullcontext, suppress
 from types import FrameType
 from typing import Any, Final, TypeVar
 
-from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines
+from orbit_lite._runtime.blocking import refuse_coroutines
+from orbit_lite.rpc.client._loop_thread import LoopThread
 
 _Result = TypeVar("_Result")
 

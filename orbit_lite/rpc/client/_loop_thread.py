@@ -9,12 +9,12 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from queue import Empty, Queue
 from typing import Any, TypeAlias, TypeVar
 
+from orbit_lite._runtime.blocking import HOST, refuse_coroutines
 from orbit_lite._runtime.greenlets import run_loop
-from orbit_lite._runtime.internals import THREAD_ID, running_loop
 from orbit_lite.background import is_exiting, start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc.client.handover import PATIENCE, loop_without_thread, run_loop_without_thread
@@ -139,6 +139,42 @@ class LoopThread:
                 self._started.set_exception(error)
 
 
+class HostLoop(LoopThread):
+    """Runs a blocking client's calls on the host's own event loop, without a thread. That loop outlives the client.
+
+    Args:
+        close: closes the client's resource. It is called on the loop.
+    """
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, close: Callable[[], object], kind: str, peer: str, instead: str
+    ) -> None:
+        super().__init__(nullcontext(), kind, peer, instead)
+        self._host_loop = loop
+        self._close = close
+        self._calls: set[concurrent.futures.Future[Any]] = set()
+
+    def ready(self) -> asyncio.AbstractEventLoop:
+        """Return the host's loop. Raises ConfigurationError if the caller cannot block."""
+        HOST.check_may_block(self._instead)
+        self._loop = self._host_loop
+        return self._loop
+
+    def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
+        """Run the coroutine that `begin` returns, at most until `stop`."""
+        call = super().submit(begin)
+        self._calls.add(call)
+        call.add_done_callback(self._calls.discard)
+        return call
+
+    def stop(self) -> None:
+        """Cancel the running calls, and close the resource."""
+        self.is_closed = True
+        for call in list(self._calls):
+            call.cancel()
+        self._host_loop.call_soon(self._close)
+
+
 def result_of(
     future: concurrent.futures.Future[_Result], closed: Callable[[], Exception], jobs: Jobs | None = None
 ) -> _Result:
@@ -160,6 +196,7 @@ def result_of(
         while PATIENCE is not None and not concurrent.futures.wait([future], PATIENCE).done:
             pass  # `result(PATIENCE)` could not distinguish its own TimeoutError from the call's
         try:
+            HOST.wait_for(future)
             return future.result()
         except concurrent.futures.CancelledError:
             raise closed() from None
@@ -172,17 +209,6 @@ def _next_job(jobs: Jobs) -> Callable[[], None] | None:
     while True:
         with suppress(Empty):
             return jobs.get(block=not run_loop_without_thread(), timeout=PATIENCE)
-
-
-def refuse_coroutines(instead: str) -> None:
-    """Raise ConfigurationError if this thread runs an event loop.
-
-    Args:
-        instead: the advice in the error's message.
-    """
-    loop = running_loop()  # under gevent, it may be that of another greenlet
-    if loop is not None and getattr(loop, THREAD_ID, None) in (None, threading.get_ident()):
-        raise ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}")
 
 
 def refuse_fork(pid: int, kind: str) -> None:

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
+from orbit_lite._runtime.blocking import HOST
 from orbit_lite._system import PATIENCE
 from orbit_lite.background import after_exit_handlers
 from orbit_lite.errors import OrbitError
@@ -42,7 +43,7 @@ class ToThread(Generic[T]):
         self._loop = loop
         self._items: deque[T] = deque()
         # A Condition uses an RLock: a finalizer may call `close` while this thread is in another method.
-        self._changed = threading.Condition()
+        self._changed = HOST.condition()
         self._room = asyncio.Event()
         self._failure: BaseException | None = None
         self.is_finished = False
@@ -112,7 +113,7 @@ class FromThread(Generic[T]):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._items: deque[T] = deque()
-        self._changed = threading.Condition()
+        self._changed = HOST.condition()
         self._ready = asyncio.Event()
         self._has_ended = False
         self._is_closed = False
