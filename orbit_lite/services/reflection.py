@@ -10,10 +10,11 @@ Source: grpc/doc/server-reflection.md, grpc/reflection/v1/reflection.proto.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from functools import cached_property
 from importlib.resources import files
-from typing import Any
+from typing import Any, NamedTuple
 
 import betterproto
 
@@ -24,6 +25,8 @@ from orbit_lite.services.streaming import ClosingService
 from orbit_proto.grpc.reflection import v1, v1alpha
 
 __all__ = ["reflection_services"]
+
+log = logging.getLogger("orbit_lite.services")
 
 NAMES = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection")
 
@@ -107,28 +110,51 @@ def _pool_of(descriptor_set: bytes) -> DescriptorPool:
     return pool
 
 
-def _choose_versions(pools: Iterable[DescriptorPool]) -> dict[str, ProtoFile]:
-    """Return for each file name the first version with the most declarations.
+class _Version(NamedTuple):
+    """What one descriptor set has under a file's name.
 
-    Raises DescriptorError if that would hide a declaration of the user's.
+    Attributes:
+        declarations: the full names of the messages, enums, services, methods and extensions.
+        members: the fields and enum values, such as `money.Money.cents = 1`.
     """
-    versions: dict[str, list[tuple[ProtoFile, set[str]]]] = {}
+
+    file: ProtoFile
+    declarations: set[str]
+    members: set[str]
+
+
+def _choose_versions(pools: Iterable[DescriptorPool]) -> dict[str, ProtoFile]:
+    """Return the version to serve for each file name. Raises DescriptorError."""
+    versions: dict[str, list[_Version]] = {}
     for pool in pools:
-        declared: dict[str, set[str]] = {file.name: set() for file in pool.files}
+        in_pool = {file.name: _Version(file, set(), set()) for file in pool.files}
         for name, symbol in (pool._symbols | pool._extensions).items():
-            declared[symbol.file.name].add(name)
-        for file in pool.files:
-            versions.setdefault(file.name, []).append((file, declared[file.name]))
-    chosen = {}
-    for name, candidates in versions.items():
-        chosen[name], served = max(candidates, key=lambda candidate: len(candidate[1]))
-        hidden = {symbol for _, symbols in candidates for symbol in symbols - served}
-        if hidden and not name.startswith(_SUPPLIED):
-            raise DescriptorError(
-                f"two different files are named {quote(name)!r}, and only one declares {min(hidden)}. "
-                "Rename one of them, or generate both packages from the same version of that file"
-            )
-    return chosen
+            version = in_pool[symbol.file.name]
+            version.declarations.add(name)
+            members = [*getattr(symbol.descriptor, "field", ()), *getattr(symbol.descriptor, "value", ())]
+            version.members.update(f"{name}.{member.name} = {member.number}" for member in members)
+        for name, version in in_pool.items():
+            versions.setdefault(name, []).append(version)
+    return {name: _fullest(name, candidates) for name, candidates in versions.items()}
+
+
+def _fullest(name: str, versions: list[_Version]) -> ProtoFile:
+    """Return the first version with the most declarations, and among these with the most members.
+
+    Raises DescriptorError if that hides a declaration of the user's, and logs a warning if it hides a member.
+    """
+    served = max(versions, key=lambda version: (len(version.declarations), len(version.members)))
+    if name.startswith(_SUPPLIED):
+        return served.file
+    conflict = f"two different files are named {quote(name)!r}"
+    advice = "Rename one of them, or generate both packages from the same version of that file"
+    hidden = {symbol for version in versions for symbol in version.declarations - served.declarations}
+    if hidden:
+        raise DescriptorError(f"{conflict}, and only one declares {min(hidden)}. {advice}")
+    hidden = {member for version in versions for member in version.members - served.members}
+    if hidden:
+        log.warning("%s, and reflection serves the file that lacks %s. %s", conflict, min(hidden), advice)
+    return served.file
 
 
 class _Reflection(ClosingService):

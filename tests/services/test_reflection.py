@@ -181,6 +181,29 @@ async def test_of_two_sets_with_one_file_the_fuller_version_is_served(ask, name,
         assert content.file_descriptor_proto[0] in newer
 
 
+def money(fields, values):
+    """Return a set with a message and an enum, which have a member for each of these numbers."""
+    message = {"name": "M", "field": [{"name": f"f{n}", "number": n, "type": "TYPE_INT32"} for n in fields]}
+    enum = {"name": "E", "value": [{"name": f"V{n}", "number": n} for n in values]}
+    return set_of("money.proto", "u", message_type=[message], enum_type=[enum])
+
+
+@pytest.mark.parametrize("newer", [money([1, 2], [0]), money([1], [0, 1])], ids=["field", "value"])
+async def test_the_version_with_all_fields_and_enum_values_is_served(ask, caplog, newer):
+    for sets in ([money([1], [0]), newer], [newer, money([1], [0])]):
+        [(_, content)] = await ask({"file_containing_symbol": "u.M"}, descriptors=sets)
+        assert content.file_descriptor_proto[0] in newer
+    assert not caplog.records
+
+
+async def test_versions_that_each_lack_a_field_are_served_with_a_warning(ask, caplog):
+    sets = [money([1, 2], [0]), money([1, 3], [0])]
+    [(_, content)] = await ask({"file_containing_symbol": "u.M"}, descriptors=sets)
+    assert content.file_descriptor_proto[0] in sets[0]
+    [warning] = caplog.messages
+    assert "'money.proto', and reflection serves the file that lacks u.M.f3 = 3" in warning
+
+
 def test_two_unrelated_files_of_one_name_are_refused():
     with pytest.raises(DescriptorError, match=r"only one declares b\.M"):
         reflection_services([], descriptors=[set_of("api.proto", "a", "M"), set_of("api.proto", "b", "M")])
