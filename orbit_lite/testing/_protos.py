@@ -41,6 +41,7 @@ _KINDS: Mapping[str, SearchStrategy[Any]] = {
     "timestamp": st.datetimes(timezones=st.just(UTC)),
     "duration": st.timedeltas(-_TEN_THOUSAND_YEARS, _TEN_THOUSAND_YEARS),
 }
+_UNKNOWN_TYPE = "type.googleapis.com/orbit.lite.testing.UnknownMessage"
 _MASK_PATHS = st.from_regex(r"[a-z]{1,5}([._][a-z]{1,5}){0,2}", fullmatch=True)
 
 #: How often a path through a message may lead back to a type, or into an Any. Hypothesis gives up on huge examples.
@@ -54,7 +55,7 @@ class Messages:
 
     Args:
         module: the module whose generated classes an Any may hold, besides the well-known types.
-        unknown_fields: whether to add fields that the classes lack.
+        unknown_fields: whether to add fields that the classes lack, and to draw an Any of an unknown type.
     """
 
     def __init__(self, module: str, *, unknown_fields: bool) -> None:
@@ -76,7 +77,7 @@ class Messages:
         well_known = self._well_known(cls, depth)
         parts = self._parts(cls, depth) if well_known is None else [well_known]
         has_unknown = self._unknown_fields and full_name_of(cls) not in WELL_KNOWN
-        unknown = st.lists(_unknown_field(cls), max_size=2).map(b"".join) if has_unknown else st.just(b"")
+        unknown = _unknown_fields(cls) if has_unknown else st.just(b"")
         return st.tuples(st.tuples(*parts), unknown).map(lambda drawn: self._build(cls, *drawn))
 
     def _build(self, cls: Any, parts: tuple[dict[str, Any], ...], unknown: bytes) -> Any:
@@ -152,7 +153,12 @@ class Messages:
             classes = st.sampled_from([pb.Empty, *(other for other in WELL_KNOWN.values() if other is not pb.Any)])
             if self._packable and depth > 0:
                 classes |= st.sampled_from(self._packable)
-            return classes.flatmap(lambda other: self.of(other, max(depth - 1, 0))).map(_packed)
+            known = classes.flatmap(lambda other: self.of(other, max(depth - 1, 0))).map(_packed)
+            if not self._unknown_fields:
+                return known
+            return known | st.fixed_dictionaries(
+                {"type_url": st.just(_UNKNOWN_TYPE), "value": _unknown_fields(pb.Empty)}
+            )
         if origin is pb.Timestamp:
             return _KINDS["timestamp"].map(split_timestamp).map(_time)
         if origin is pb.Duration:
@@ -173,8 +179,8 @@ def _extensions_of(cls: Any) -> list[KnownExtension]:
     return [extension for extension in extensions if uses[extension.number] == 1]
 
 
-def _unknown_field(cls: Any) -> SearchStrategy[bytes]:
-    """Draw an encoded field whose number belongs to no field and no extension of the class."""
+def _unknown_fields(cls: Any) -> SearchStrategy[bytes]:
+    """Draw up to two encoded fields whose numbers belong to no field and no extension of the class."""
     taken = {field.number for field in plan_of(cls).fields}
     taken.update(extension.number for extension in known_extensions(cls).values())
     taken.update(getattr(cls, "_utf8_extensions", ()))
@@ -185,9 +191,8 @@ def _unknown_field(cls: Any) -> SearchStrategy[bytes]:
         return varint(tag_of(number, SCALARS[kind].wire_type)) + SCALARS[kind].write(value)
 
     kinds = ("uint64", "fixed32", "fixed64", "bytes")
-    return st.one_of(
-        [st.builds(encoded, st.integers(1, MAX_FIELD_NUMBER), st.just(kind), _KINDS[kind]) for kind in kinds]
-    )
+    fields = [st.builds(encoded, st.integers(1, MAX_FIELD_NUMBER), st.just(kind), _KINDS[kind]) for kind in kinds]
+    return st.lists(st.one_of(fields), max_size=2).map(b"".join)
 
 
 def _merged(parts: Any) -> dict[str, Any]:

@@ -407,7 +407,8 @@ def protos(cls: type[_M], *, unknown_fields: bool = False) -> SearchStrategy[_M]
     module of `cls`. Extensions whose modules are imported are set in some of the messages.
 
     Args:
-        unknown_fields: whether to add fields that the class lacks, as a peer with a newer schema does.
+        unknown_fields: whether to add fields that the class lacks, as a peer with a newer schema does. An Any may then
+            also hold a type that this process does not know.
     """
     return _protos(cls, unknown_fields, sum(map(len, IMPORTED.values())))
 
