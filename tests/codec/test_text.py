@@ -1,7 +1,9 @@
 """The language of the text format, its errors and its limits. tests/generator/test_formats.py has the oracle."""
 
+import io
 import math
 import re
+from pathlib import Path
 
 import pytest
 from hypothesis import given
@@ -56,6 +58,12 @@ def test_a_file_with_a_byte_order_mark_and_other_line_ends_reads_like_a_clean_on
 def test_an_error_says_where_and_what(text, column, problem):
     with pytest.raises(ParseError, match=f"line 1, column {column}: .*{re.escape(problem)}"):
         from_text(NodeInfoProto, text)
+
+
+@pytest.mark.parametrize("file", [Path("node.txtpb"), io.StringIO(FILE), io.BytesIO()])
+def test_a_path_or_a_file_is_refused_with_advice(file):
+    with pytest.raises(TypeError, match=rf"str or bytes, not {type(file).__name__}\. .*read_bytes"):
+        from_text(NodeInfoProto, file)
 
 
 def test_a_float_overflows_to_infinity():

@@ -129,7 +129,8 @@ def test_a_reserved_field_is_skipped(transit, pool):
     ("text", "problem"),
     [
         ("mode: BUS", "did you mean MODE_BUS"),
-        ("mode: 3", 'has no "3"'),
+        ("mode: BUSS", "; it has MODE_BUS, MODE_RAIL$"),
+        ("mode: 3", 'has no "3"; it has MODE_BUS, MODE_RAIL$'),
         ("free: t price: 1", "price cannot stand beside free"),
         ("stops { value {} }", "column 16: transit.Stop ends without its required field id"),
         ("stops { key: 1 }", "required field value"),
@@ -140,6 +141,18 @@ def test_a_reserved_field_is_skipped(transit, pool):
 def test_a_text_against_the_schema_is_refused(transit, text, problem):
     with pytest.raises(ParseError, match=problem):
         from_text(transit.Trip, text)
+
+
+def test_text_ignores_on_request_what_googles_json_ignores(make):
+    made = make("""syntax = 'proto3'; package older; enum E { A = 0; B = 1; }
+        message M { repeated E list = 1; map<string, E> map = 2; oneof o { E e = 3; M inner = 4; } }""")
+    text = """list: [B, NEW] map { key: 'a' value: NEW } map { key: 'b' value: B }
+        e: NEW inner { e: NEW new { x: [1] } } [no.such]: 1"""
+    document = {"list": ["B", "NEW"], "map": {"a": "NEW", "b": "B"}, "inner": {"e": "NEW", "new": {"x": [1]}}}
+    theirs = json_format.ParseDict(document, made.theirs("older.M")(), ignore_unknown_fields=True)
+    assert encode(from_text(made.module("older").M, text, ignore_unknown=True)) == theirs.SerializeToString()
+    with pytest.raises(ParseError, match="found the end"):
+        from_text(made.module("older").M, "new {", ignore_unknown=True)
 
 
 def test_json_skips_a_null_extension_and_on_request_an_unknown_one(transit):
@@ -204,6 +217,13 @@ def test_extensions_and_unknown_fields_are_drawn_and_shrink_away(made, transit):
     assert pretty(smallest(stops, made.module("metro").line_platform.is_set)) == r"Stop.FromString(b'\x08\x00P\x00')"
     assert pretty(smallest(stops, lambda stop: stop.id > 9)) == "Stop(id=10)"
     assert encode(smallest(stops, lambda stop: to_text(stop) != to_text(stop, unknown_fields=True))) == b"\x08\0\x10\0"
+
+
+def test_a_newer_peer_packs_a_well_formed_message_of_an_unknown_type():
+    packed = smallest(protos(pb.Any, unknown_fields=True), lambda drawn: drawn.value and "type_url" in to_text(drawn))
+    assert encode(decode(pb.Empty, packed.value)) == packed.value
+    with pytest.raises(JsonError, match="is known here"):
+        to_json(packed)
 
 
 def test_a_drawn_any_may_hold_a_message_of_the_same_module(transit):

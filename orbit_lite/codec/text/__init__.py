@@ -34,15 +34,22 @@ def to_text(message: betterproto.Message, *, types: Types = known_class, unknown
     return Writer(types, unknown_fields=unknown_fields).write(message)
 
 
-def from_text(cls: type[_M], text: str | bytes, *, types: Types = known_class) -> _M:
+def from_text(cls: type[_M], text: str | bytes, *, types: Types = known_class, ignore_unknown: bool = False) -> _M:
     """Return the message of class `cls` that the text describes.
 
     Args:
         text: the text, or the bytes of a file. These are UTF-8, unless a byte order mark names another encoding.
         types: returns the class for the full name of a message in an Any.
+        ignore_unknown: whether to skip fields, extensions and enum values that the class lacks.
 
     Raises:
+        TypeError: `text` is something else, such as a path or an open file.
         ParseError: the text is malformed, or does not fit the class. The error gives line and column.
     """
-    message: _M = Reader(text, types).read(cls)
+    if not isinstance(text, str | bytes | bytearray):
+        raise TypeError(
+            f"from_text takes the text as str or bytes, not {type(text).__name__}. "
+            "For a file, pass path.read_bytes() or file.read()"
+        )
+    message: _M = Reader(text, types, ignore_unknown=ignore_unknown).read(cls)
     return message

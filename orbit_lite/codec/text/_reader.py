@@ -20,7 +20,7 @@ from orbit_lite.codec._json.messages import (
 )
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
-from orbit_lite.codec.plan import FieldPlan, Label, plan_of
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.text._fields import is_type_url, parts_of, text_name
 from orbit_lite.codec.text._scalars import read_scalar, skip_scalar
@@ -56,9 +56,11 @@ class Reader:
     times, wrappers and the entries of a map are no level.
     """
 
-    def __init__(self, text: str | bytes, types: Types) -> None:
+    def __init__(self, text: str | bytes, types: Types, *, ignore_unknown: bool) -> None:
         self._tokens = Tokens(text)
         self._types = types
+        self._ignore_unknown = ignore_unknown
+        self._ignored_values = 0  # of enums
         self._scopes: dict[type | FieldPlan, _Scope] = {}
 
     def read(self, cls: Any) -> Any:
@@ -108,13 +110,15 @@ class Reader:
             name = self._name(closing)
             field = scope.extensions[name].field if name in scope.extensions else scope.fields.get(name)
             if field is not None:
-                self._note(given, field, name, start)
-                encoded += self._field(field, depth)
+                values = self._field(field, depth)
+                if values:  # an ignored enum value sets nothing
+                    self._note(given, field, name, start)
+                encoded += values
             elif scope.is_any and name.startswith("["):
                 for part in scope.fields.values():
                     self._note(given, part, name, start)
                 encoded += self._any(name[1:-1], start, depth)
-            elif name in scope.reserved:
+            elif name in scope.reserved or self._ignore_unknown:
                 self._skip_field(depth)
             else:
                 problem = no_such_field(scope.name, name, [*scope.fields, *scope.extensions])
@@ -169,11 +173,19 @@ class Reader:
         encoded = bytearray()
         for _ in self._each_value():
             if scalar is not None:
-                encoded += _tag(field, scalar.wire_type) + scalar.write(read_scalar(tokens, field))
+                value = read_scalar(tokens, field, ignore_unknown=self._ignore_unknown)
+                if value is UNSET:
+                    self._ignored_values += 1
+                else:
+                    encoded += _tag(field, scalar.wire_type) + scalar.write(value)
             elif field.delimited:
                 encoded += _tag(field, GROUP_START) + self._message(field, depth) + _tag(field, GROUP_END)
             else:
-                encoded += _tag(field, LEN) + SCALARS["bytes"].write(self._message(field, depth))
+                ignored_before = self._ignored_values
+                body = self._message(field, depth)
+                # A map's entry goes with its ignored value, which would otherwise read as the enum's default.
+                if field.kind != "enum" or self._ignored_values == ignored_before:
+                    encoded += _tag(field, LEN) + SCALARS["bytes"].write(body)
         return bytes(encoded)
 
     def _message(self, field: FieldPlan, depth: int) -> bytes:

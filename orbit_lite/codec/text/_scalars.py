@@ -9,9 +9,10 @@ from typing import Any
 import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec._json import values as leaves
-from orbit_lite.codec._json.messages import name_of, origin_of, read_enum
-from orbit_lite.codec.plan import FieldPlan
+from orbit_lite.codec._json.messages import hint, name_of, origin_of, read_enum
+from orbit_lite.codec.plan import UNSET, FieldPlan
 from orbit_lite.codec.text._tokens import Tokens
+from orbit_lite.errors import quote
 
 _INTEGER = re.compile(r"0[xX][0-9A-Fa-f]+|0[0-7]*|[1-9][0-9]*")
 _FLOAT = re.compile(r"((?:(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)[fF]?")
@@ -45,8 +46,8 @@ def show_string(value: str | bytes) -> str:
     return f'"{text.translate(_ESCAPES)}"'
 
 
-def read_scalar(tokens: Tokens, field: FieldPlan) -> Any:
-    """Read one value of a scalar or enum field. Raises ParseError."""
+def read_scalar(tokens: Tokens, field: FieldPlan, *, ignore_unknown: bool) -> Any:
+    """Read one value of a scalar or enum field. Return UNSET for an ignored enum value. Raises ParseError."""
     start = tokens.start
     try:
         match field.kind:
@@ -61,7 +62,7 @@ def read_scalar(tokens: Tokens, field: FieldPlan) -> Any:
             case "bool":
                 return _read_bool(tokens)
             case "enum":
-                return _read_enum(tokens, field)
+                return _read_enum(tokens, field, ignore_unknown=ignore_unknown)
         if field.kind in _UNSIGNED and tokens.current == "-":
             raise ValueError(f"a {field.kind} has no sign")
         return leaves.read_scalar(field.kind, _read_integer(tokens, "an integer"))
@@ -114,14 +115,17 @@ def _read_bool(tokens: Tokens) -> bool:
     return tokens.take().endswith("1")
 
 
-def _read_enum(tokens: Tokens, field: FieldPlan) -> Any:
+def _read_enum(tokens: Tokens, field: FieldPlan, *, ignore_unknown: bool) -> Any:
     cls: Any = field.cls
-    if not tokens.is_name:
-        return read_enum(field, _read_integer(tokens, f"a name or number of {name_of(cls)}"), ignore_unknown=False)
-    name = tokens.take()
-    member = read_enum(field, name, ignore_unknown=False)
+    value = tokens.take() if tokens.is_name else _read_integer(tokens, f"a name or number of {name_of(cls)}")
+    member = read_enum(field, value, ignore_unknown=True)
+    if member is UNSET and not ignore_unknown:
+        names = [show_scalar(field, known) for known in cls]
+        raise ValueError(f'{name_of(cls)} has no "{quote(str(value), 50)}"{hint(value, names)}')
+    if member is UNSET or isinstance(value, int):
+        return member
     # JSON also takes Python's names. A file with these would work in no other implementation.
     renamed = getattr(cls, "_proto_names", None)
-    if renamed is not None and name not in renamed.values() and (name in renamed or name not in cls._member_map_):
-        raise ValueError(f'{name_of(cls)} has no "{name}"; did you mean {show_scalar(field, member)}?')
+    if renamed is not None and value not in renamed.values() and (value in renamed or value not in cls._member_map_):
+        raise ValueError(f'{name_of(cls)} has no "{value}"; did you mean {show_scalar(field, member)}?')
     return member
