@@ -155,7 +155,7 @@ class Serving:
             self._cleanup.callback(sender.close)
 
         async def application(scope: Any, receive: Any, send: Any) -> None:
-            if scope["path"] == "/metrics" and scope["method"] == "GET":
+            if scope["raw_path"] == b"/metrics" and scope["method"] == "GET":  # one spelling, for a proxy to refuse
                 await metrics.answer(scope, send)
             else:
                 await server(scope, receive, send)

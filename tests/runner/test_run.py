@@ -331,6 +331,8 @@ def test_the_http_port_allows_an_origin_and_has_the_metrics_of_all_workers(run, 
     text, _ = command.http("/metrics")
     assert sum(map(int, re.findall(r"rpc_server_call_duration_seconds_count{.*Till/Do.*} (\d+)", text))) == 10
     assert re.findall(r'orbit_loop_lag_seconds{worker="(\d)"}', text) == ["0", "1"]
+    for spelling in "/%6detrics", "%2fmetrics", "//metrics", "/metrics/":
+        assert "orbit_loop_lag_seconds" not in command.http(spelling)[0]
 
 
 def trusting(authority, client=None):
