@@ -13,12 +13,19 @@ from orbit_lite._text import decode, path_of
 from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import connected, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
-from orbit_lite.errors import ConversionError, IoError, ParseError, quote
+from orbit_lite.cli.problems import Problem
+from orbit_lite.errors import ConnectError, ConversionError, Executed, IoError, ParseError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.model import Json
 
 __all__ = ["call", "parse_header", "read_data", "split_method"]
+
+_NO_REFLECTION = "this command needs server reflection, which gRPC-Web cannot carry"
+_WEB_HINT = (
+    "name the server's port for native gRPC, as HOST:PORT or https://HOST:PORT. "
+    "AsgiServer and --http-port also take JSON from curl: curl --json '{}' URL/package.Service/Method"
+)
 
 
 @click.command(short_help="Call a method of any gRPC server, by reflection.")
@@ -49,7 +56,7 @@ def call(
     plaintext: bool,
     timeout: float,
     as_json: bool,
-) -> None:
+) -> int:
     """Call a method of any gRPC server that has server reflection. Requests and replies are JSON.
 
     \b
@@ -63,14 +70,27 @@ def call(
     if plaintext and address.lower().startswith(("https:", "grpcs:")):
         raise click.UsageError(f"--plaintext contradicts {address}")
     metadata = _metadata_of(headers)
-    if what in ("list", "describe"):
-        document, text = run(_reflect(address, what, symbol, metadata, timeout))
-        print_result(document, text, as_json=as_json)
-        return
-    if symbol is not None:
-        raise click.UsageError(f"unexpected argument {symbol!r}; pass the request by --data")
-    request = read_data(data)
-    run(_call(address, what, request, metadata, timeout=timeout, as_json=as_json))
+    if address.lower().startswith("grpc-web+"):
+        from orbit_lite.rpc import Unimplemented
+
+        return Problem.of(Unimplemented(_NO_REFLECTION, executed=Executed.NO), hint=_WEB_HINT).show(as_json=as_json)
+    try:
+        if what in ("list", "describe"):
+            document, text = run(_reflect(address, what, symbol, metadata, timeout))
+            print_result(document, text, as_json=as_json)
+        elif symbol is None:
+            run(_call(address, what, read_data(data), metadata, timeout=timeout, as_json=as_json))
+        else:
+            raise click.UsageError(f"unexpected argument {symbol!r}; pass the request by --data")
+    except ConnectError as error:
+        from orbit_lite.rpc.client.dial import _WEB_ADVICE
+
+        reason, advice, _ = error.message.partition(_WEB_ADVICE)  # right for a program, but not for this command
+        if not advice:
+            raise
+        corrected = ConnectError(f"{reason}{_NO_REFLECTION}", peer=error.peer)
+        return Problem.of(corrected, hint=_WEB_HINT).show(as_json=as_json)
+    return 0
 
 
 # ---------------------------------------------------------------- arguments

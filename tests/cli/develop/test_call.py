@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import re
@@ -13,6 +14,8 @@ import pytest
 
 from orbit_lite.cli._develop.call import parse_header, read_data, split_method
 from orbit_lite.errors import ParseError
+from orbit_lite.rpc import AsgiServer
+from tests.rpc.web.hosting import hosted
 
 Orbit = Callable[..., Any]
 
@@ -39,6 +42,16 @@ def test_services_and_methods_are_listed(orbit: Orbit, node: dict[str, Any]) -> 
 def test_symbols_are_described(orbit: Orbit, node: dict[str, Any], symbol: str, declaration: str) -> None:
     assert declaration in orbit("call", node["url"], "describe", symbol).out
     assert declaration in orbit("call", node["url"], "describe", symbol, "--json").document[symbol]
+
+
+@pytest.mark.parametrize("scheme", ["grpc-web+http://", ""])
+async def test_a_port_for_plain_http_gets_only_advice_that_works(orbit, scheme):
+    async with hosted(AsgiServer([])) as host:
+        told = await asyncio.to_thread(orbit, "call", f"{scheme}127.0.0.1:{host.port}", CHECK)
+    assert told.status == 1
+    assert "needs server reflection" in told.err
+    assert "port for native gRPC" in told.err
+    assert "grpc-web+" not in told.err
 
 
 def test_without_a_symbol_all_services_are_described(orbit: Orbit, node: dict[str, Any]) -> None:
