@@ -37,7 +37,7 @@ class HttpPort:
         max_connections: a connection beyond this number evicts the connection that has been idle longest.
         max_idle: the seconds in which a new connection must send its first request, and an old connection the next.
         grace: the seconds for unfinished responses when the port closes.
-        config: has the options of accepted sockets.
+        config: has the options of accepted sockets, and the limits of headers and of TLS handshakes.
     """
 
     application: Callable[[Any, Any, Any], Awaitable[None]]
@@ -73,7 +73,7 @@ class HttpPort:
             proxy_headers=False,
             forwarded_allow_ips="",
             workers=1,
-            h11_max_incomplete_event_size=_MOST_HEADER_BYTES,
+            h11_max_incomplete_event_size=max(_MOST_HEADER_BYTES, self.config.http2.max_header_list_size),
             timeout_keep_alive=self.max_idle,
         )
         config.load()
@@ -86,7 +86,11 @@ class HttpPort:
             return Connection(config, state, {}, most=self.max_connections, tcp=tcp)
 
         self._server = await create_server(
-            connect, sock=listener, backlog=min(self.max_connections, BACKLOG), ssl=self.ssl
+            connect,
+            sock=listener,
+            backlog=min(self.max_connections, BACKLOG),
+            ssl=self.ssl,
+            ssl_handshake_timeout=None if self.ssl is None else self.config.handshake_timeout,
         )
 
     async def close(self) -> None:
