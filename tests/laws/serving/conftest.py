@@ -7,7 +7,7 @@ A law's file names its app, as in `APP = "guarded:app"`. The arguments of a test
 - `way` and `caller`: only the names, for a test that starts a `Served` of its own.
 - `kind`: each kind of method that the caller can call.
 
-The ways in a file's `SLOW_WAYS` are marked slow.
+The ways in a file's `SLOW_WAYS` are marked slow. A test's attribute `callers` narrows its callers.
 """
 
 from contextlib import ExitStack
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.pypy
 def pytest_generate_tests(metafunc):
     if "way" not in metafunc.fixturenames:
         return
-    columns = {"way": WAYS, "caller": CALLERS, "kind": Cardinality}
+    columns = {"way": WAYS, "caller": getattr(metafunc.function, "callers", None) or CALLERS, "kind": Cardinality}
     names = [name for name in columns if name in metafunc.fixturenames]
     slow_ways = getattr(metafunc.module, "SLOW_WAYS", {"workers"})
     rows = [
