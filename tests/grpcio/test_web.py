@@ -99,7 +99,7 @@ async def test_calls_carry_messages_and_metadata(api, host, shop):
         (CHAT, iter("ab"), None, "UNIMPLEMENTED", "HTTP/2"),
     ],
 )
-async def test_a_failed_call_has_its_status(api, host, path, text, timeout, code, details):
+async def test_a_failed_call_has_its_status(api, host, *, path, text, timeout, code, details):
     channel = api.insecure_channel(host.url, [("grpc.max_receive_message_length", 1000)])
     with pytest.raises(grpc.RpcError) as caught:
         await use(channel, text, path, timeout=timeout)

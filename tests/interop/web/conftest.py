@@ -6,7 +6,10 @@ import socket
 import subprocess
 import sys
 from contextlib import contextmanager
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 
 import pytest
 
@@ -36,6 +39,23 @@ def browser():
         pytest.skip("no Chromium is installed")
     with Browser(patience=180) as window:  # Pyodide takes long to start on a busy machine
         yield window
+
+
+@pytest.fixture(scope="module")
+def origin(folder, browser):
+    """Serve the page in the test file's `folder`, and open it."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as files:
+        Thread(target=files.serve_forever, daemon=True).start()
+        origin = f"http://127.0.0.1:{files.server_port}"
+        browser.open(origin)
+        yield origin
+        files.shutdown()
+
+
+@pytest.fixture(scope="module")
+def uvicorn(folder, origin):
+    with serving("uvicorn", "application:app", folder, ORIGIN=origin) as port:
+        yield port
 
 
 def run_python(folder, *arguments):

@@ -6,9 +6,7 @@ import runpy
 import shutil
 import subprocess
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from textwrap import dedent
-from threading import Thread
 
 import pytest
 
@@ -40,23 +38,6 @@ def folder(tmp_path_factory, node_modules):
     bundle = [node_modules / ".bin/esbuild", "callers.js", "--bundle", "--outfile=bundle.js"]
     subprocess.run(bundle, cwd=folder, check=True)
     return folder
-
-
-@pytest.fixture(scope="module")
-def origin(folder, browser):
-    """Serve the page, and open it."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as files:
-        Thread(target=files.serve_forever, daemon=True).start()
-        origin = f"http://127.0.0.1:{files.server_port}"
-        browser.open(origin)
-        yield origin
-        files.shutdown()
-
-
-@pytest.fixture(scope="module")
-def uvicorn(folder, origin):
-    with serving("uvicorn", "application:app", folder, ORIGIN=origin) as port:
-        yield port
 
 
 @pytest.fixture(scope="module")
