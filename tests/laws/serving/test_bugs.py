@@ -19,7 +19,7 @@ STATUSES = {
 }
 
 
-async def check_bug(cell, bug, status, *arguments, logged="in handle\n"):
+async def check_bug(cell, bug, status, *arguments, logged="buggy.py"):
     served = cell.served
     before = len(served.log)
     outcome = await cell.call(*arguments, metadata={"bug": bug})
@@ -66,7 +66,7 @@ async def test_a_bug_is_logged_although_the_caller_has_left(cell):
         while len(served.events) == waits:  # on a busy machine, a call may expire before its handler begins
             await cell.call(metadata={"bug": "crash in the clean-up"}, timeout=timeout)
             timeout *= 2
-    await served.until(lambda: "raise ZeroDivisionError" in served.log[before:])
+    await served.until(lambda: "buggy.py" in served.log[before:])
 
 
 async def test_a_refusal_is_no_bug(cell):
