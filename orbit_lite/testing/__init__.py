@@ -1,5 +1,6 @@
 """Tools for users' own tests. A running node loads none of this.
 
+- `check_services`: call every method of your gRPC services with drawn requests, to find crashes and hangs.
 - `MemoryNode` and `virtual_time`: run your actors without ports, files or waiting.
 - `MemoryCluster`: the same on several nodes, which fail on demand.
 - `simulate`: run a test of your actors with many seeds, on nodes that fail at the worst moments.
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING
 from orbit_lite import _lazy
 
 if TYPE_CHECKING:  # tells type checkers what loads on first use
+    from orbit_lite.testing._check.checking import check_services as check_services
     from orbit_lite.testing._scenarios.cluster import SimulatedCluster as SimulatedCluster
     from orbit_lite.testing._scenarios.decorator import simulate as simulate
     from orbit_lite.testing.clock import virtual_time as virtual_time
@@ -26,12 +28,13 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite.testing.node import MemoryNode as MemoryNode
 
 
-__all__ = ["MemoryCluster", "MemoryNode", "SimulatedCluster", "simulate", "virtual_time"]
+__all__ = ["MemoryCluster", "MemoryNode", "SimulatedCluster", "check_services", "simulate", "virtual_time"]
 
 # Every run of pytest imports this package for its plugin.
 _lazy.offer(
     __name__,
     {
+        "orbit_lite.testing._check.checking": "check_services",
         "orbit_lite.testing._scenarios.cluster": "SimulatedCluster",
         "orbit_lite.testing._scenarios.decorator": "simulate",
         "orbit_lite.testing.clock": "virtual_time",

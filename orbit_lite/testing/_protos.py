@@ -6,13 +6,11 @@ import functools
 from collections import Counter
 from collections.abc import Callable, Mapping
 from datetime import UTC, timedelta
+from random import Random
 from typing import Any
 
 import betterproto
 import betterproto.lib.google.protobuf as pb
-from hypothesis import strategies as st
-from hypothesis.strategies import SearchStrategy
-from hypothesis.vendor import pretty
 
 from orbit_lite.codec import encode
 from orbit_lite.codec._json.extensions import KnownExtension, full_name_of, known_extensions
@@ -23,6 +21,18 @@ from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import split_duration, split_timestamp
 from orbit_lite.codec.wire import MAX_FIELD_NUMBER, tag_of, varint
 from orbit_lite.converters.presence import build
+
+try:
+    from hypothesis import given, settings
+    from hypothesis import strategies as st
+    from hypothesis.strategies import SearchStrategy
+    from hypothesis.vendor import pretty
+except ModuleNotFoundError as error:
+    if error.name != "hypothesis":
+        raise
+    raise ModuleNotFoundError(
+        'drawing messages needs Hypothesis: pip install "orbit-lite[testing]"', name="hypothesis"
+    ) from error
 
 #: The values of some fields of a message, by name.
 _Values = SearchStrategy[dict[str, Any]]
@@ -56,9 +66,11 @@ class Messages:
     Args:
         module: the module whose generated classes an Any may hold, besides the well-known types.
         unknown_fields: whether to add fields that the classes lack, and to draw an Any of an unknown type.
+        texts: draws the values of string fields.
     """
 
-    def __init__(self, module: str, *, unknown_fields: bool) -> None:
+    def __init__(self, module: str, *, unknown_fields: bool, texts: SearchStrategy[str] = _KINDS["string"]) -> None:
+        self._kinds = {**_KINDS, "string": texts, "lax_string": texts}
         self._packable = [cls for cls in CLASSES.copy().values() if cls.__module__ == module]
         self._unknown_fields = unknown_fields
         self._strategies: dict[tuple[type, int], SearchStrategy[Any]] = {}
@@ -130,7 +142,7 @@ class Messages:
     def _field(self, field: FieldPlan, depth: int) -> SearchStrategy[Any]:
         values = self._single(field, depth)
         if field.key is not None:
-            return st.dictionaries(_KINDS[field.key], values, max_size=3)
+            return st.dictionaries(self._kinds[field.key], values, max_size=3)
         return st.lists(values, max_size=3) if field.label is Label.REPEATED else values
 
     def _single(self, field: FieldPlan, depth: int) -> SearchStrategy[Any]:
@@ -138,7 +150,7 @@ class Messages:
         if field.kind == "message":
             return self.of(cls, depth)
         if field.kind != "enum":
-            return _KINDS[field.wrapped or field.kind]
+            return self._kinds[field.wrapped or field.kind]
         members = st.sampled_from(list(cls))
         return (
             members
@@ -170,6 +182,36 @@ class Messages:
             members["number_value"] = st.floats(allow_nan=False, allow_infinity=False)
             return st.one_of([st.fixed_dictionaries({name: values}) for name, values in members.items()])
         return None
+
+
+class Sampler:
+    """Draws single messages outside of a test.
+
+    Hypothesis gets its choices as bytes. With a seed, its draws would also depend on the constants in imported modules.
+
+    Args:
+        random: the source of all choices.
+        pieces: the parts of which strings consist.
+    """
+
+    def __init__(self, random: Random, pieces: list[str]) -> None:
+        self._random = random
+        self._texts = st.lists(st.sampled_from(pieces), max_size=4).map("".join)
+        self._drawn: list[Any] = []
+        self._fuzzer_of = functools.cache(self._make_fuzzer)
+
+    def draw(self, cls: Any) -> Any:
+        """Return a message, or None if the bytes did not suffice for it."""
+        self._fuzzer_of(cls)(self._random.randbytes(1024))
+        return self._drawn.pop() if self._drawn else None
+
+    def _make_fuzzer(self, cls: Any) -> Any:
+        @settings(database=None, deadline=None)
+        @given(Messages(cls.__module__, unknown_fields=False, texts=self._texts).of(cls))
+        def keep(message: Any) -> None:
+            self._drawn.append(message)
+
+        return keep.hypothesis.fuzz_one_input  # type: ignore[attr-defined]  # `given` adds it
 
 
 def _extensions_of(cls: Any) -> list[KnownExtension]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import random
 from asyncio import CancelledError
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import cast
 
 from grpclib.exceptions import GRPCError, StreamTerminatedError  # generated services raise the first, as users do
@@ -21,6 +23,8 @@ log = logging.getLogger("orbit_lite.rpc")
 #: Not `secrets`, for which PyPy opens /dev/urandom each time: a chroot may lack that file.
 _references = random.Random()
 in_forked_child(_references.seed)
+#: `check_services` sets this before it starts its server. A bug for which the listener returns True is not logged.
+_bug_listener: ContextVar[Callable[[BaseException], bool] | None] = ContextVar("bug_listener", default=None)
 
 
 def _is_bug(exception: BaseException) -> bool:
@@ -73,6 +77,9 @@ def _log_late(exception: BaseException) -> None:
 def _log_bug(exception: BaseException) -> str:
     """Log an exception with its traceback, and return the reference id under which the log has it."""
     reference = _references.randbytes(4).hex()
+    listener = _bug_listener.get()
+    if listener is not None and listener(exception):
+        return reference
     kind = type(exception).__name__
     call = current_call()
     extra = {} if call is None else {"method": call.method, "peer": str(call.peer)}

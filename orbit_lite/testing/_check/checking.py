@@ -1,0 +1,249 @@
+"""Call all methods of some services in turn, shrink the calls that meet a bug, and report them."""
+
+from __future__ import annotations
+
+import asyncio
+import operator
+import re
+import sysconfig
+import traceback
+import warnings
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from time import monotonic
+from typing import Any
+
+import betterproto
+
+from orbit_lite.config import Duration, seconds_of
+from orbit_lite.errors import ConfigurationError, OrbitError, quote
+from orbit_lite.rpc import Channel, Server, ServerApp, current_call
+from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.server.failures import _bug_listener
+from orbit_lite.rpc.server.routes import Servable
+from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
+from orbit_lite.testing._check.history import Call, History, Name, walk
+from orbit_lite.testing._check.requests import Requests, renamed, simpler
+from orbit_lite.testing._check.source import Source
+
+_NUMBER = "check-services-call"  # the metadata by which a handler's exception finds its call
+_MOST_REPLIES = 50  # a stream may be endless
+_MOST_HANGS = 3  # of one method, since each costs the whole timeout
+_SHRINKING_CALLS = 600  # for each finding
+#: Methods that give out ids go first, and methods that take them away go last.
+_ORDER = ("/(Create|Add|Put|Open)[^/]*$", "/List[^/]*$", "/(?!Delete|Remove|Close)[^/]*$", "")
+_LIBRARIES = ("<", *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
+
+
+async def check_services(
+    services: Iterable[Servable] | ServerApp,
+    *,
+    examples: int = 100,
+    skip: Iterable[str] = (),
+    metadata: MetadataLike | None = None,
+    seed: int = 0,
+    timeout: Duration = 2,
+) -> None:
+    """Call every method with empty and drawn requests. The calls are real, so give the services a test's database.
+
+    Args:
+        examples: how many drawn calls each method gets.
+        skip: what to leave out, as `Method`, `package.Service` or `package.Service/Method`.
+        metadata: sent with every call, such as a token.
+        seed: the same seed sends the same requests to services that answer the same.
+        timeout: the seconds after which a method with one reply counts as hanging.
+
+    Raises:
+        AssertionError: a handler crashes, hangs, or gives a reply that cannot be encoded. The error, or else a
+            warning, also lists the methods that never answered OK.
+        ConfigurationError: an argument is out of range, `skip` has an unknown name, or no method is left.
+    """
+    __tracebackhide__ = True  # for pytest
+    seconds = seconds_of(timeout, "timeout")
+    if examples < 0 or seconds <= 0:
+        raise ConfigurationError(f"examples={examples} must be 0 or more, and timeout={timeout} more than 0")
+    app = services if isinstance(services, ServerApp) else ServerApp(list(services))
+    app = replace(app, services=list(app.services))
+    owners = {path: service for service in app.services for path in service.__mapping__()}
+    check = _Check(owners, as_metadata(metadata), seconds)
+    listening = _bug_listener.set(check.note_bug)
+    try:
+        async with Server(app) as server:
+            paths = _choose([path for path in owners if path in server.methods], skip)
+            methods = [server._routes[path].method for path in paths]
+            await server.start("127.0.0.1", 0)
+            async with Channel("127.0.0.1", server.port, proxy=False) as check.channel:
+                await check.channel.connect()
+                await check.explore(methods, examples, seed)
+    finally:
+        _bug_listener.reset(listening)
+    findings = list(check.findings())
+    gaps = "\n".join(check.gaps(methods))
+    if findings:
+        raise AssertionError("\n\n".join([f"check_services failed with seed={seed}", *findings, gaps]).strip())
+    if gaps:
+        warnings.warn(f"check_services has not tested everything:\n{gaps}", stacklevel=2)
+
+
+def _choose(paths: list[str], skip: Iterable[str]) -> list[str]:
+    """Return the paths that are not skipped, in the order of their calls."""
+    skipped = {skip} if isinstance(skip, str) else set(skip)
+    names = {path: {path, path[1:], *path[1:].split("/")} for path in paths}
+    unknown = skipped.difference(*names.values())
+    chosen = [path for path in paths if not skipped & names[path]]
+    if unknown or not chosen:
+        problem = f"skip has the unknown name {min(unknown)!r}" if unknown else "no method is left to check"
+        raise ConfigurationError(f"{problem}; the methods are {[path[1:] for path in paths]}")
+    return sorted(chosen, key=lambda path: [re.search(verbs, path) is None for verbs in _ORDER])
+
+
+class _Check:
+    """One run of `check_services`. `services` has the service of each method, by its path."""
+
+    channel: Channel
+
+    def __init__(self, services: Mapping[str, object], metadata: Metadata, timeout: float) -> None:
+        self._services = services
+        self._metadata = list(metadata.items())
+        self._timeout = timeout
+        self._history = History()
+        self._timeouts: Counter[Method] = Counter()
+        self._shrunk: dict[str, Call] = {}  # by fault
+
+    async def explore(self, methods: list[Method], examples: int, seed: int) -> None:
+        for method, requests in self._plan(methods, examples, Requests(self._history, seed)):
+            if not self._is_given_up(method):
+                call = await self._call(method, requests)
+                if call.fault and call.fault not in self._shrunk:
+                    self._shrunk[call.fault] = await self._shrink(call)
+
+    def _plan(self, methods: list[Method], examples: int, requests: Requests) -> Iterator[tuple[Method, list[Any]]]:
+        for method in reversed(methods):  # readers meet an empty service
+            if method.client_streaming:
+                yield method, []
+            yield method, [requests.empty(method.request_type)]
+        for method in methods * examples:
+            if issubclass(method.request_type, betterproto.Message):
+                yield method, requests.draw(method)
+
+    def _is_given_up(self, method: Method) -> bool:
+        return not method.server_streaming and self._timeouts[method] >= _MOST_HANGS
+
+    async def _call(self, method: Method, requests: list[Any]) -> Call:
+        call = Call(len(self._history.calls), method, requests)
+        self._history.calls.append(call)
+        # A quiet subscription is no bug, and must not cost the whole timeout again and again.
+        patience = self._timeout / 100 if method.server_streaming and self._timeouts[method] else self._timeout
+        end = monotonic() + patience
+        try:
+            async with asyncio.timeout(patience):
+                await self._exchange(call)
+        except OrbitError as error:
+            call.status = error.code.name
+        except TimeoutError:
+            call.is_cut = True
+            end = 0
+        if monotonic() > end:  # also if the handler has blocked the loop, and then answered
+            self._timeouts[method] += 1
+            if not method.server_streaming:
+                call.fault = call.fault or f"{method.path[1:]} gives no reply within {self._timeout:g} s"
+        if call.status == "OK":
+            self._history.learn(call)
+        return call
+
+    async def _exchange(self, call: Call) -> None:
+        method = call.method
+        options: Any = {"timeout": 2 * self._timeout, "metadata": [*self._metadata, (_NUMBER, str(call.number))]}
+        stream: Any = self.channel.request(method.path, method, method.request_type, method.reply_type, **options)
+        async with stream:
+            await (stream.send_all(call.requests) if method.client_streaming else stream.send_message(*call.requests))
+            async for reply in stream:
+                call.status = "OK"
+                call.replies.append(reply)
+                if len(call.replies) == _MOST_REPLIES:
+                    call.is_cut = True
+                    await stream.cancel()
+                    break
+        call.status = "OK"
+
+    def note_bug(self, error: BaseException) -> bool:
+        """Record a bug that the server has met, and return whether it belongs to a call of this check."""
+        context = current_call()
+        if context is None or _NUMBER not in context.metadata:
+            return False
+        call = self._history.calls[int(context.metadata[_NUMBER])]
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        place = f"in {call.method.path[1:]}"  # a reply is encoded after its handler has returned
+        own_package = type(self._services[call.method.path]).__module__.partition(".")[0]
+        for frame, line in traceback.walk_tb(error.__traceback__):
+            package = frame.f_globals.get("__name__", "").partition(".")[0]
+            is_users = package == own_package or not frame.f_code.co_filename.startswith(_LIBRARIES)
+            if is_users and package != "orbit_lite" and not frame.f_code.co_name.startswith("__rpc_"):
+                place = f"at {frame.f_code.co_filename}:{line}"
+        if not call.fault and not isinstance(error, NotImplementedError):
+            call.fault = f"{type(error).__name__} {place}"
+            call.detail = quote(str(error), 300)
+        return True
+
+    async def _shrink(self, best: Call) -> Call:
+        """Return a call with the same fault, whose script is as short as we can find."""
+        end = len(self._history.calls) + _SHRINKING_CALLS
+        variants = _variants(self._history.script(best))
+        while len(self._history.calls) < end and not self._is_given_up(best.method):
+            script = next(variants, None)
+            if script is None:
+                break
+            call = await self._replay(script, {})
+            fresh = self._history.fresh_names(script)
+            if fresh and not self._is_better(call, best):
+                call = await self._replay(script, fresh)
+            if self._is_better(call, best):
+                best = call
+                variants = _variants(self._history.script(best))
+        return best
+
+    async def _replay(self, script: list[Call], names: dict[Name, object]) -> Call:
+        """Repeat calls, with other values for `names` and for what the service issues. Return the last new call."""
+        for old in script:
+            new = await self._call(old.method, renamed(old.requests, names))
+            values = {path: value for _, value, path in walk(new.replies)}
+            names = {name: values[path] for name, path in old.issued.items() if path in values} | names
+        return new
+
+    def _is_better(self, call: Call, best: Call) -> bool:
+        scripts = map(self._history.script, (call, best))
+        sizes = ((len(script), sum(len(repr(step.requests)) for step in script)) for script in scripts)
+        return call.fault == best.fault and operator.lt(*sizes)
+
+    def findings(self) -> Iterator[str]:
+        first_calls = {call.fault: call for call in reversed(self._history.calls) if call.fault}
+        for fault, call in sorted((first_calls | self._shrunk).items()):
+            options = ", metadata=metadata" if self._metadata else ""
+            options += f", timeout={self._timeout:g}" if self._timeouts[call.method] else ""
+            source = Source(self._history.full_script(call), self._services, options)
+            yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *source.lines])
+
+    def gaps(self, methods: list[Method]) -> Iterator[str]:
+        for method in methods:
+            statuses = {call.status for call in self._history.calls if call.method == method}
+            if "OK" not in statuses:
+                yield f"{method.path[1:]} never answered OK: {', '.join(sorted(statuses))}"
+            if not issubclass(method.request_type, betterproto.Message):
+                yield f"{method.path[1:]} got only empty requests: their class is not betterproto's"
+
+
+def _variants(script: list[Call]) -> Iterator[list[Call]]:
+    """Yield simpler scripts: first a simpler last call alone, then fewer calls, then simpler calls."""
+    *earlier, last = script
+    yield from ([call] for call in _simpler_calls(last))
+    for length in sorted({len(earlier) - 1, len(earlier) // 2, 1} - {-1, 0}, reverse=True):
+        for end in range(len(earlier), length - 1, -length):
+            yield script[: end - length] + script[end:]
+    for at, step in enumerate(script if earlier else ()):
+        yield from ([*script[:at], call, *script[at + 1 :]] for call in _simpler_calls(step))
+
+
+def _simpler_calls(call: Call) -> Iterator[Call]:
+    return (replace(call, requests=less) for less in simpler(call.requests) if less or call.method.client_streaming)

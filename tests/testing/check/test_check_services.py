@@ -1,0 +1,203 @@
+"""`check_services` finds planted faults, shows how to repeat them, and leaves healthy services alone."""
+
+import asyncio
+import importlib.util
+import itertools
+import linecache
+import logging
+import re
+import runpy
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite._generator import protoc
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.rpc import Channel, Internal, Server, ServerApp, Unauthenticated
+from orbit_lite.testing import check_services
+from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse
+
+pytestmark = pytest.mark.pypy
+
+HERE = Path(__file__).parent
+#: The class in carts.py → the start of its finding, and the number of calls that it needs.
+FAULTS = {
+    "UnsetMessage": ("AttributeError", 2),
+    "EmptyStream": ("ZeroDivisionError", 1),
+    "Overflow": ("EncodeError in carts.Carts/Price", 1),
+    "UnknownEnum": ("KeyError", 1),
+    "Hang": ("carts.Carts/Price gives no reply", 1),
+    "SecondMessage": ("UnicodeEncodeError", 1),
+    "UseAfterDelete": ("KeyError", 3),
+    "StoredZero": ("ZeroDivisionError", 3),
+    "Duplicate": ("LookupError", 2),
+    "PoisonedList": ("UnicodeEncodeError", None),
+}
+
+
+@pytest.fixture(scope="module")
+def carts(tmp_path_factory):
+    if not (shutil.which("protoc") or importlib.util.find_spec("grpc_tools")):
+        pytest.skip("protoc is not installed")
+    folder = tmp_path_factory.mktemp("carts")
+    for path, content in protoc.generate(["carts.proto"], include=[HERE], nullable=True).files.items():
+        protoc.write(folder / "carts_proto" / path, content)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(folder)
+        return runpy.run_path(str(HERE / "carts.py"))
+
+
+async def finding_of(services, **options):
+    """Return the headline and the code of the only finding."""
+    with pytest.raises(AssertionError) as raised:
+        await check_services(services, **options)
+    [finding] = [part for part in str(raised.value).split("\n\n") if "\n    " in part]
+    print(finding)
+    return finding.split("\n", 1)
+
+
+async def error_of_pasted(code, service):
+    names = {}
+    exec(f"async def pasted(channel):\n{code}", names)  # noqa: S102
+    async with Server([service]) as server:
+        await server.start("127.0.0.1", 0)
+        async with Channel("127.0.0.1", server.port) as channel:
+            with pytest.raises(OrbitError) as raised:
+                await names["pasted"](channel)
+    return raised.value
+
+
+@pytest.mark.parametrize(
+    ("fault", "number"),
+    [
+        pytest.param(fault, number, marks=() if (fault, number) == ("StoredZero", 0) else pytest.mark.slow)
+        for fault, number in itertools.product(FAULTS, range(5))
+    ],
+)
+async def test_a_planted_fault_is_shown_once_and_its_code_fails_on_a_new_service(carts, caplog, fault, number):
+    start, calls = FAULTS[fault]
+    headline, code = await finding_of([carts[fault]()], seed=number, timeout=2 if fault == "Hang" else 60)
+    assert headline.startswith(start)
+    assert not caplog.records
+    if "/" not in start:
+        file, line = re.search(r" at (.+?):(\d+)", headline).groups()
+        assert linecache.getline(file, int(line)).endswith(f"# {fault}\n")
+    assert calls in (None, code.count("(channel)"))
+    error = await error_of_pasted(code, carts[fault]())
+    assert error.code.name == "DEADLINE_EXCEEDED" if fault == "Hang" else start.split()[0] in error.message
+
+
+async def test_a_correct_service_passes_and_a_seed_repeats_its_requests(carts):
+    async def stored(seed):
+        service = carts["Carts"]()
+        service.new_id = itertools.count().__next__
+        await check_services(iter([service]), seed=seed, examples=25, timeout=60)
+        return repr([service.owners, service.lines])
+
+    assert await stored(1) == await stored(1) != await stored(2)
+
+
+class Healthy(HealthBase):
+    async def check(self, request):
+        return HealthCheckResponse()
+
+    async def watch(self, request):
+        while True:
+            yield HealthCheckResponse()
+
+    def __mapping__(self):
+        return {path: handler for path, handler in super().__mapping__().items() if not path.endswith("/List")}
+
+
+def service_of(handler, request_type=HealthCheckRequest):
+    mapping = {"/own.Own/Do": Handler(handler, Cardinality.UNARY_UNARY, request_type, request_type)}
+    return SimpleNamespace(__mapping__=lambda: mapping)
+
+
+async def echo(call):
+    await call.send_message(await call.recv_message())
+
+
+@pytest.mark.parametrize("error", [Internal("KeyError in the handler; reference 00000000"), NotImplementedError()])
+async def test_a_refusal_or_a_missing_method_is_only_listed(error):
+    async def refuse(call):
+        raise error
+
+    with pytest.warns(UserWarning, match=r"(?s)Own/Do never answered OK.*Check never answered OK: UNIMPLEMENTED"):
+        await check_services([service_of(refuse), HealthBase()], examples=2)
+
+
+async def test_endless_and_quiet_streams_are_no_findings():
+    class Quiet(Healthy):
+        async def watch(self, request):
+            await asyncio.Event().wait()
+            yield
+
+    await check_services([Healthy()], examples=3, timeout=60)
+    with pytest.warns(UserWarning, match="Watch never answered OK"):
+        await check_services([Quiet()], examples=3, timeout=0.1, skip="Check")
+
+
+async def test_a_missing_reply_is_found_without_a_stub_and_without_logging(caplog):
+    caplog.set_level(logging.CRITICAL, "orbit_lite.rpc")
+    service = service_of(lambda call: call.recv_message())
+    headline, code = await finding_of([service], examples=2)
+    assert "without a reply" in headline
+    assert "without a reply" in (await error_of_pasted(code, service)).message
+
+
+async def test_a_handler_that_blocks_the_loop_hangs():
+    async def block(call):
+        time.sleep(0.1)  # noqa: ASYNC251
+        await echo(call)
+
+    headline, _ = await finding_of([service_of(block)], timeout=0.05)
+    assert headline == "own.Own/Do gives no reply within 0.05 s"
+
+
+async def test_the_guard_of_an_app_gets_the_metadata_and_its_crash_is_found():
+    def guard(call):
+        if call.metadata["token"] != "sesame":
+            raise Unauthenticated("wrong token")
+
+    app = ServerApp([service_of(echo)], guard=guard)
+    await check_services(app, examples=2, metadata={"token": "sesame"})
+    with pytest.warns(UserWarning, match="never answered OK: UNAUTHENTICATED"):
+        await check_services(app, examples=2, metadata={"token": "open"})
+    with pytest.raises(AssertionError, match=r"(?s)KeyError at .*test_check_services.py.*Do never answered OK"):
+        await check_services(app, examples=2)
+
+
+async def test_a_foreign_request_class_is_said_to_get_only_empty_requests():
+    from google.protobuf.wrappers_pb2 import Int32Value
+
+    with pytest.warns(UserWarning, match="only empty requests"):
+        await check_services([service_of(echo, Int32Value)])
+
+
+@pytest.mark.parametrize("name", ["Do", "own.Own", "own.Own/Do", "/own.Own/Do"])
+async def test_a_skipped_method_is_not_called(name):
+    calls = []
+    await check_services([service_of(calls.append), Healthy()], examples=0, skip=[name])
+    assert not calls
+
+
+@pytest.mark.parametrize("options", [{"skip": ["do"]}, {"skip": ["Do"]}, {"examples": -1}, {"timeout": 0}])
+async def test_a_wrong_argument_is_refused_before_any_call(options):
+    calls = []
+    with pytest.raises(ConfigurationError):
+        await check_services([service_of(calls.append)], **options)
+    assert not calls
+
+
+@pytest.mark.slow
+def test_only_the_network_layer_is_imported():
+    program = "import sys; from orbit_lite.testing import check_services; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert not re.findall(r"orbit_lite\.(?:_actors|_values|_store|node|_runner|cli|testing\.(?:sim|_scen))", loaded)
