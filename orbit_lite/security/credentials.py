@@ -28,6 +28,7 @@ from orbit_lite._system.tls import add_missing_roots
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, _KnowsClients, _ServerCertificate, restrict_to_http2
+from orbit_lite.security._anchors import may_end_at_intermediate
 from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.authority import _RESTORED
 from orbit_lite.security.certificates import common_names, is_for_host
@@ -364,9 +365,9 @@ def _load(files: CredentialFiles, *, require_client_certificate: bool, is_for_no
     for path in filter(None, dict.fromkeys((certificate, key, files.roots))):
         check_pem(path)
     server, client = _context(files, ssl.PROTOCOL_TLS_SERVER), _context(files, ssl.PROTOCOL_TLS_CLIENT)
-    if not is_for_node and files.roots != certificate:
-        _trust_intermediates(server)
-        _trust_intermediates(client)
+    if not is_for_node and files.roots != certificate and may_end_at_intermediate(server, files.roots):
+        server.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     server.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
     server.num_tickets = 1  # each takes as long as a signature
     if certificate is None or key is None:
@@ -385,16 +386,6 @@ def _load(files: CredentialFiles, *, require_client_certificate: bool, is_for_no
     client.check_hostname = identity is None
     began, expires = (ssl.cert_time_to_seconds(shown[name]) for name in ("notBefore", "notAfter"))
     return _Loaded(server, client, identity, began, expires, signature, _founding_in(shown), unfit_for_clients)
-
-
-def _trust_intermediates(context: ssl.SSLContext) -> None:
-    """Let a chain end at any CA that the context has loaded, unless it has also loaded a certificate that is no CA.
-
-    A file with such a certificate, as a cluster file, has that certificate's chain. Nobody has chosen to trust those.
-    """
-    counts = context.cert_store_stats()
-    if counts["x509"] == counts["x509_ca"]:
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
 def _hosts_in(path: Path) -> list[str]:

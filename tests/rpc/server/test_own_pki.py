@@ -1,5 +1,6 @@
 """`ClusterCredentials` with the certificates of an ordinary PKI, and without a node."""
 
+import asyncio
 import shutil
 import ssl
 import subprocess
@@ -26,12 +27,13 @@ def issue(tmp_path_factory):
     folder = tmp_path_factory.mktemp("pki")
     (folder / "config").write_text("[req]\ndistinguished_name=office\n[office]\nCN=office\n")
 
-    def make(name, names="", *, by="team", is_ca=False):
+    def make(name, names="", *, by="team", is_ca=False, only=""):
         command = (
             f"openssl req -config config -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}"
         )
         command += f" -keyout {name}.key -out {name}.crt -addext basicConstraints=CA:{str(is_ca).upper()}"
         command += f" -CA {by}.crt -CAkey {by}.key" if by else ""
+        command += f" -addext nameConstraints=critical,permitted;DNS:{only}" if only else ""
         if names:
             (folder / "names").write_text(f"{(folder / 'config').read_text()}[names]\nsubjectAltName={names}\n")
             command = command.replace("-config config", "-config names -extensions names")
@@ -138,6 +140,53 @@ async def test_an_intermediate_ca_admits_its_own_clients_and_not_those_of_its_si
     client.load_cert_chain(stranger.certificate, stranger.key)
     with pytest.raises(ConnectError):
         await ask(server, client)
+
+
+def bundle(folder, *authorities):
+    (folder / "bundle").write_text("".join(authority.read_text() for authority in authorities))
+    return folder / "bundle"
+
+
+@pytest.fixture(scope="module")
+def limited(issue):
+    """Return the files of a root CA that is only for localhost, and of its intermediate CA `issuing`."""
+    root = issue("limited", by="", is_ca=True, only="localhost")
+    return root.certificate, issue("issuing", by="limited", is_ca=True).certificate
+
+
+@pytest.mark.parametrize("is_cross_signed", [False, True])
+async def test_the_limits_of_a_root_hold_beside_its_intermediate(issue, limited, is_cross_signed, tmp_path, caplog):
+    if is_cross_signed:  # by a CA that the file lacks
+        command = "openssl x509 -in limited.crt -CA company.crt -CAkey company.key -out crossed.crt"
+        await asyncio.to_thread(subprocess.run, command.split(), cwd=limited[0].parent, check=True)
+        limited = (*limited, limited[0].with_name("crossed.crt"))
+    inside, outside = issue("inside", "DNS:localhost", by="issuing"), issue("outside", "DNS:bank.test", by="issuing")
+    ours = ClusterCredentials(replace(inside, roots=bundle(tmp_path, *limited)), "shop")
+    assert await ask(ours, context(limited[0], inside)) == "localhost"
+    with pytest.raises(ConnectError):
+        await ask(ours, context(limited[0], outside))
+    async with serving(outside) as port:
+        assert "subtree" in await refusal(port, ours, "bank.test")
+    assert "without its root" not in caplog.text
+
+
+async def test_a_file_that_also_has_an_intermediate_without_its_root_works_and_warns(issue, limited, tmp_path, caplog):
+    own = issue("shop", "DNS:localhost")
+    ours = ClusterCredentials(replace(own, roots=bundle(tmp_path, *limited, own.roots)), "shop")
+    assert await ask(ours, ours) == "localhost"
+    [warning] = [record.message for record in caplog.records if record.levelname == "WARNING"]
+    assert "'team' without its root" in warning
+    assert "'limited'" in warning
+
+
+async def test_a_root_alone_keeps_its_limits_beside_the_intermediate_of_another(issue, limited, tmp_path, caplog):
+    own = issue("shop", "DNS:localhost")
+    ours = ClusterCredentials(replace(own, roots=bundle(tmp_path, limited[0], own.roots)), "shop")
+    company = own.roots.with_name("company.crt")
+    assert await ask(ours, context(company, issue("inside", "DNS:localhost", by="issuing"))) == "localhost"
+    with pytest.raises(ConnectError):
+        await ask(ours, context(company, issue("outside", "DNS:bank.test", by="issuing")))
+    assert "without its root" not in caplog.text
 
 
 def test_the_chain_of_a_certificate_is_not_trusted_by_itself(issue, tmp_path):

@@ -1,0 +1,52 @@
+"""Decides whether a chain of certificates may end at an intermediate CA in a file of trusted CAs.
+
+OpenSSL has one switch for that, for the whole file. With it, a chain ends at the first CA that the file has, so the
+limits of the CAs above are not checked: their name constraints, path lengths and expiry.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from orbit_lite._runtime.host import ssl
+from orbit_lite.security.certificates import common_names
+
+_log = logging.getLogger("orbit_lite.security")
+
+
+def may_end_at_intermediate(context: ssl.SSLContext, roots: Path) -> bool:
+    """Return whether to set OpenSSL's switch, and warn if the limits of a CA then lapse.
+
+    Args:
+        context: has loaded the file, and no other CAs.
+        roots: the file's path, for the warning.
+    """
+    counts = context.cert_store_stats()
+    if counts["x509"] != counts["x509_ca"]:
+        return False  # as in a cluster file: its CAs are a certificate's chain, which nobody has chosen to trust
+    authorities = context.get_ca_certs()
+    issuers = {authority["issuer"] for authority in authorities if authority["issuer"] != authority["subject"]}
+    superiors = [authority for authority in authorities if authority["subject"] in issuers]
+    if not superiors:
+        return True
+    subjects = {authority["subject"] for authority in authorities}
+    # A cross-signed CA has two certificates, and needs only the issuer of either.
+    with_issuer = {authority["subject"] for authority in authorities if authority["issuer"] in subjects}
+    rootless = [authority for authority in authorities if authority["subject"] not in with_issuer]
+    if rootless:
+        _log.warning(
+            "%s has the CA %s without its root, so a chain may end at any CA in that file. The name constraints, path "
+            "length and expiry of %s then do not count for the CAs below it in the file. To keep these limits, remove "
+            "the lower CAs from the file, and let peers send them after their own certificates",
+            roots,
+            _names(rootless),
+            _names(superiors),
+        )
+    return bool(rootless)
+
+
+def _names(authorities: Iterable[Mapping[str, Any]]) -> str:
+    return ", ".join(repr(next(iter(common_names(authority)), authority["subject"])) for authority in authorities)
