@@ -315,7 +315,7 @@ def wheel(session: nox.Session) -> None:
 def without_grpcio(session: nox.Session) -> None:
     """Run a few libraries that were written for grpcio on orbit_lite.grpcio; `-- --grpcio` runs them on grpcio."""
     session.install(".[testing]", *groups("test", "grpcio-users"))
-    run_libraries(session, [LIBRARIES / "basics.py"])
+    run_libraries(session, [LIBRARIES / "basics.py", LIBRARIES / "over_http1.py"])
 
 
 @nox.session(python=PYTHONS[0])
