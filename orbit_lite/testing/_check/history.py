@@ -14,6 +14,8 @@ from orbit_lite.rpc.method import Method
 
 #: A value that may name something in the service's state: the last word of its field's name, and the value.
 Name = tuple[str, object]
+#: The words of fields whose integers are likely to be ids.
+_SERIALS = ("id", "key", "number")
 
 
 @dataclass(eq=False)
@@ -67,6 +69,8 @@ class History:
         self.calls: list[Call] = []
         #: The values of each field, by its word (or the class of a message), and then by where they were seen.
         self.values: defaultdict[object, dict[object, list[Any]]] = defaultdict(dict)
+        #: By word, the last text or id that a reply has introduced.
+        self.newest: dict[str, object] = {}
         #: For each name, the call in which it first occurred, and then the calls that sent it.
         self._users: dict[Name, list[Call]] = {}
 
@@ -80,12 +84,14 @@ class History:
                 self.values[key].setdefault((call.method.path, side), []).append(value)
         for name in sent:
             # Two requests often have the same amount by chance.
-            if name in self._users or not isinstance(name[1], int) or name[0] in ("id", "key", "number"):
+            if name in self._users or not isinstance(name[1], int) or name[0] in _SERIALS:
                 self._users.setdefault(name, []).append(call)
         for name in call.issued:
             users = self._users.setdefault(name, [])
             if not users or (isinstance(name[1], int) and all(user.method != call.method for user in users)):
                 users.append(call)  # a request may have guessed a serial number before it was issued
+                if not isinstance(name[1], int) or name[0] in _SERIALS:
+                    self.newest[name[0]] = name[1]
 
     def script(self, last: Call) -> list[Call]:
         """Return the calls that share a name with a call, those that introduced their names, and the call itself."""

@@ -1,6 +1,6 @@
 """Draw requests, and simplify them.
 
-Services refuse most messages of `protos`, so three of four requests are filled with plain and reused values instead.
+Services refuse most messages of `protos`, so five of six requests are filled with plain and reused values instead.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Requests:
     def draw(self, method: Method) -> list[Any]:
         """Return the requests for one call."""
         count = self._random.randint(1, 4) if method.client_streaming else 1
-        depth = self._random.choice([0, 4, 4, 4])
+        depth = self._random.choice([0, 4, 4, 4, 4, 4])
         return [self._message(method.request_type, depth) for _ in range(count)]
 
     def empty(self, cls: Any) -> Any:
@@ -57,7 +57,9 @@ class Requests:
         values = {}
         for field in chosen.values():
             # Sub-messages get rarer with each level, or a wide schema would give huge requests.
-            chance = min(0.85, (depth - 1) ** 2 / 2 / len(chosen)) if field.kind == "message" else 0.85
+            chance = min(0.85, (depth - 1) ** 2 / 2 / len(chosen)) if field.kind == "message" else 0.8
+            if word_of(field.name) in self._history.newest:
+                chance = 0.93
             if field.required or self._random.random() < chance:
                 values[field.name] = self._field(field, depth)
         return build(cls, **values)
@@ -84,8 +86,10 @@ class Requests:
         text = "".join(self._random.choices("abcdefgh", k=5))
         plain = {int: number, float: number / 4, bool: number % 2 == 1, str: text, bytes: text.encode()}
         cls = type(SCALARS[kind].default)
-        value = self._reused(word, 0.8 if word == "id" else 0.5)
-        if type(value) is not cls and self._random.random() < 0.3:
+        value = self._reused(word, 0.45)
+        if self._random.random() < (0.75 if word == "id" else 0.5):
+            value = self._history.newest.get(word, value)
+        if type(value) is not cls and self._random.random() < 0.4:
             value = self._random.choice(_EDGES.get(cls, [None]))
         if type(value) is cls:
             with suppress(*WRITE_ERRORS):

@@ -58,7 +58,6 @@ async def finding_of(services, **options):
     with pytest.raises(AssertionError) as raised:
         await check_services(services, **options)
     [finding] = [part for part in str(raised.value).split("\n\n") if "\n    " in part]
-    print(finding)
     return finding.split("\n", 1)
 
 
