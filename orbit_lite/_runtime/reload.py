@@ -6,6 +6,7 @@ On Windows, where it cannot, `allow_restarts` keeps a parent.
 
 from __future__ import annotations
 
+import glob
 import logging
 import sys
 import threading
@@ -38,18 +39,26 @@ class ProgramFiles:
         self._began = time.time_ns()
         self._seen: dict[str, tuple[int, int] | None] = {}
         self._folders: set[Path] = set()
+        self._awaited: list[str] = []  # patterns of the files that could mend a failed import
+        self._were_present: set[str] = set()  # the files that matched them at the failure
 
     def add_failure(self, error: BaseException | None) -> None:
         """After the program has failed to start, also watch the folders of the source files in the error's traceback.
 
         Normally only the files of loaded modules are watched. That would miss a module whose import has failed, because
-        Python does not keep such a module loaded.
+        Python does not keep such a module loaded. After an ImportError, also watch the whole package that it names,
+        which may not exist yet.
         """
         files: list[str] = []
+        awaited: list[str] = []
         while error is not None:
             files += [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
             files += [error.filename] if isinstance(error, SyntaxError) and error.filename else []
+            if isinstance(error, ImportError) and error.name:
+                awaited += _patterns_of(error.name.partition(".")[0])
             error = error.__cause__
+        self._were_present = _matching(awaited)
+        self._awaited = awaited
         self._folders = {Path.cwd(), *(Path(file).parent for file in files if is_own_file(file))}
 
     def add_neighbours(self) -> None:
@@ -68,10 +77,12 @@ class ProgramFiles:
     def changed(self) -> list[str]:
         """Return the files that have changed since the previous call, or since this object was made."""
         found = []
-        for file in set(self._files()):
+        awaited = _matching(self._awaited)
+        appeared = awaited - self._were_present  # a file that is moved or copied may keep its old time
+        for file in awaited.union(self._files()):
             stamp = file_stamp(file)
             is_recent = stamp is not None and self._began < stamp[0] <= time.time_ns()
-            if self._seen.get(file, None if is_recent else stamp) != stamp:
+            if self._seen.get(file, None if is_recent or file in appeared else stamp) != stamp:
                 found.append(file)
             self._seen[file] = stamp
         return sorted(found)
@@ -79,6 +90,20 @@ class ProgramFiles:
     def _files(self) -> Iterator[str]:
         yield from (module.file for module in loaded_modules() if is_own_file(module.file))
         yield from (str(file) for folder in self._folders for file in folder.glob("*.py"))
+
+
+def _patterns_of(name: str) -> Iterator[str]:
+    """Yield glob patterns for the source files that a top-level module or package of the user's program could have."""
+    for root in sys.path:
+        place = str(Path(root, name).absolute())
+        if is_own_file(f"{place}.py"):
+            yield f"{glob.escape(place)}.py"
+            yield str(Path(glob.escape(place), "**", "*.py"))
+
+
+def _matching(patterns: list[str]) -> set[str]:
+    # Unlike `Path.glob`, this survives a folder that is deleted meanwhile.
+    return {file for pattern in patterns for file in glob.iglob(pattern, recursive=True)}
 
 
 class Reloader:
