@@ -39,6 +39,12 @@ def _http_port(context: click.Context, option: click.Parameter, text: str | None
 @click.command(short_help="Serve your own gRPC services.")
 @click.argument("names", metavar="MODULE:NAME...", nargs=-1, required=True)
 @click.option(
+    "--app-dir",
+    type=UserPath(exists=True, file_okay=False),
+    metavar="FOLDER",
+    help="Look for MODULE in this folder, such as src. Default: the current folder.",
+)
+@click.option(
     "-b",
     "--bind",
     default="127.0.0.1",
@@ -105,6 +111,7 @@ def _http_port(context: click.Context, option: click.Parameter, text: str | None
 @json_option
 def run(
     *,
+    app_dir: Path | None,
     workers: int | None,
     insecure: bool,
     no_reflection: bool,
@@ -135,7 +142,7 @@ def run(
     from orbit_lite._runner.processes import exiting_on_sigterm, serve_here, serve_in_workers
     from orbit_lite._runtime.reload import Reloader
 
-    sys.path.insert(0, str(Path.cwd()))  # as `python -m` does
+    sys.path.insert(0, str(Path.cwd() if app_dir is None else app_dir.resolve()))
     on_ready = partial(_tell_ready, settings, as_json=as_json)
     with exiting_on_sigterm():
         if workers is not None:
@@ -156,6 +163,9 @@ def _check(settings: Settings, *, insecure: bool) -> None:
             raise click.UsageError(f"{name!r} is not MODULE:NAME: write shop:Shop for the class Shop in shop.py")
     if settings.origins and settings.http_port is None:
         raise click.UsageError("--origin needs --http-port")
+    if settings.bind.startswith(("unix:", "unix-abstract:")):
+        advice = "use a TCP address, or `Server.start(path=…)` in a program of your own"
+        raise click.UsageError(f"--bind {settings.bind}: Unix sockets are not supported by this command: {advice}")
     if ":" in settings.bind and ip_of(settings.bind) is None:
         raise click.UsageError(f"--bind {settings.bind}: write only the address, and give the port by --grpc-port")
     if settings.certificate is not None:
