@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -54,7 +55,7 @@ async def make_app(named: Mapping[str, object], cleanup: AsyncExitStack) -> Serv
 
 async def _make(name: str, value: object, cleanup: AsyncExitStack) -> object:
     """Call a class or a function. Return any other value as it is."""
-    if _is_service(value) or isinstance(value, Server) or not callable(value):
+    if _is_service(value) or isinstance(value, Server) or _is_servicer_of_grpcio(value) or not callable(value):
         return value
     try:
         return value() if isinstance(value, type) else await enter_user_function(cleanup, value)
@@ -67,11 +68,23 @@ def _is_service(value: object) -> bool:
     return hasattr(value, "__mapping__") and not isinstance(value, type)
 
 
+def _is_servicer_of_grpcio(value: object) -> bool:
+    """Return whether a class, or an object's class, derives from a servicer that grpcio's generator has written."""
+    bases = (value if isinstance(value, type) else type(value)).__mro__
+    is_generated = any(hasattr(sys.modules.get(base.__module__), f"add_{base.__name__}_to_server") for base in bases)
+    return is_generated and not hasattr(value, "__mapping__")
+
+
 def _check_service(name: str, value: object) -> None:
     if _is_service(value):
         return
     if isinstance(value, Server):
         raise ConfigurationError(f"{name} is a Server: pass its arguments to orbit_lite.rpc.ServerApp instead")
+    if _is_servicer_of_grpcio(value):
+        raise ConfigurationError(
+            f"{name} gives a servicer of grpcio, which this command cannot serve: keep the program that calls "
+            "grpc.server(), and start it on the drop-in, by `python -m orbit_lite.grpcio PROGRAM.py`"
+        )
     if isinstance(value, type):
         raise ConfigurationError(f"{name} gives the class {value.__name__}, not a service: write {value.__name__}()")
     raise ConfigurationError(

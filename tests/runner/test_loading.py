@@ -46,6 +46,16 @@ async def test_anything_else_is_refused(value, message):
         await make_app({"shop:app": value, "shop:other": ServerApp([SERVICE])}, AsyncExitStack())
 
 
+async def test_a_servicer_of_grpcio_is_pointed_to_the_drop_in():
+    class Servicer(pytest.importorskip("grpc_health.v1.health_pb2_grpc").HealthServicer):
+        def __init__(self, database):
+            self.database = database
+
+    for value in (Servicer, Servicer(None), lambda: [Servicer(None)]):
+        with pytest.raises(ConfigurationError, match=r"python -m orbit_lite\.grpcio"):
+            await make_app({"shop:app": value}, AsyncExitStack())
+
+
 @pytest.mark.parametrize(("name", "message"), [("no_such_shop:app", "was not found"), ("json:app", "has no 'app'")])
 def test_a_missing_module_or_name_is_refused(name, message):
     with pytest.raises(ConfigurationError, match=message):
