@@ -9,7 +9,7 @@ import multiprocessing
 import signal
 import socket
 import sys
-import time
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import replace
@@ -17,9 +17,10 @@ from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from orbit_lite._runner.serving import Serving
+from orbit_lite._runner.serving import CLEANUP, Serving
 from orbit_lite._runner.settings import HttpSockets, Settings
-from orbit_lite._runtime.exits import exit_by, exit_now
+from orbit_lite._runtime.exits import exit_now
+from orbit_lite._system.forked import ForkedProgram
 from orbit_lite._system.processes import START_METHOD
 from orbit_lite._system.signals import TERMINATE, handling, surviving_hang_up
 from orbit_lite._system.sockets import BACKLOG, BALANCES_PORTS, bound_socket
@@ -31,11 +32,10 @@ from orbit_lite.telemetry.logs import configure_logging
 
 if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
+    from multiprocessing.process import BaseProcess
 
     from orbit_lite._runtime.reload import Reloader
 
-#: Seconds after the drain timeout at which a process is ended by force.
-_CLEANUP = 10.0
 #: Seconds for running calls after the program has changed.
 _RELOAD_DRAIN = 1.0
 
@@ -91,8 +91,7 @@ async def _serve_until_signal(
             exit_now(0, _log, "second signal: stopping at once")
         is_signalled = True
         loop.call_soon_threadsafe(stopping.set)
-        deadline = time.monotonic() + serving.drain_timeout + _CLEANUP
-        exit_by(deadline, 0, _log, "exiting without waiting for the calls, tasks or threads that are left")
+        serving.limit_exit(0)
 
     def make_way() -> None:
         serving.drain_timeout = _RELOAD_DRAIN
@@ -122,7 +121,7 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> Non
             metrics_ports = tuple(sock.getsockname()[1] for sock in metrics)
             # A worker gets no other worker's socket: when PyPy receives a socket, it makes all its copies blocking.
             entries = [partial(_work, settings, HttpSockets(http, sock, metrics_ports)) for sock in metrics]
-        grace = settings.drain_timeout + _CLEANUP
+        grace = settings.drain_timeout + CLEANUP
         _StrictSupervisor(entries, reserved, grace, on_ready=partial(on_ready, ports), on_stop=sockets.close).run()
 
 
@@ -156,12 +155,30 @@ def _work(settings: Settings, http: HttpSockets | None, worker: Worker, control:
     worker.sock.setblocking(False)
     if http is not None:
         http = replace(http, listener=keep_from_children(_listener_for(http.listener)))
+    signal.signal(signal.SIGINT, _leave_to_supervisor)  # the program's own children would inherit SIG_IGN
     try:
-        serving = Serving(settings, worker.sock, http)
-        _run_main(main, settings.drain_timeout + _CLEANUP, worker, control)
+        with handling([signal.SIGINT], _leave_to_supervisor):  # which a forked child undoes
+            serving = Serving(settings, worker.sock, http)
+            _run_main(main, settings.drain_timeout + CLEANUP, worker, control)
     except OrbitError as error:
         report(error=error.message)
         sys.exit(1)
+
+
+def _leave_to_supervisor(number: int, frame: FrameType | None) -> None:
+    """Ignore Ctrl-C in a worker. The supervisor gets it, too, and tells the workers to stop."""
+
+
+def _work_spawned(work: Callable[[], None]) -> None:
+    """Run a spawned worker, and then end its threads and executors, which is Python's first step of exiting.
+
+    Before Python 3.13, multiprocessing may first wait for the processes of an executor, which nobody has told to end.
+    """
+    try:
+        work()
+    finally:
+        if sys.version_info < (3, 13):
+            threading._shutdown()  # type: ignore[attr-defined]
 
 
 class _StrictSupervisor(_Supervisor):
@@ -200,8 +217,20 @@ class _StrictSupervisor(_Supervisor):
         if self._stop is None:
             super()._signalled(number, frame)
             return
-        for process in multiprocessing.active_children():
-            process.kill()
+        for place in self._places:
+            if place.process is not None:
+                with suppress(ValueError):  # the signal has interrupted `_forget`
+                    place.process.kill()
+
+    def _make_process(self, work: Callable[[], None], name: str) -> BaseProcess | ForkedProgram:
+        if START_METHOD != "fork":
+            return super()._make_process(partial(_work_spawned, work), name)
+
+        def work_forked() -> None:
+            self._places = []  # the worker exits through `run`, which would kill the other workers
+            work()
+
+        return ForkedProgram(work_forked, name)
 
     def _start(self, place: _Place) -> None:
         super()._start(place)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -16,11 +18,14 @@ from orbit_lite._runner.loading import import_names, make_app
 from orbit_lite._runner.metrics import Metrics, SampleSender
 from orbit_lite._runner.settings import HttpSockets, Settings
 from orbit_lite._runner.stalls import LoopWatch
+from orbit_lite._runtime.exits import exit_by
 from orbit_lite._runtime.pauses import compile_early
+from orbit_lite._runtime.user_code import is_missing
 from orbit_lite._system.listening import create_server
-from orbit_lite.background import Tasks
+from orbit_lite.background import Tasks, create_task
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc import Server, ServerApp, Unauthenticated
+from orbit_lite.rpc.server._app import is_health
 from orbit_lite.rpc.server._http1.port import HttpPort
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.health import GrpcHealthService, HealthState, ServingStatus
@@ -36,6 +41,9 @@ _HEALTH = "grpc.health.v1.Health"
 _DAY = 86_400
 #: Seconds after the drain timeout in which cancelled HTTP calls can end, and send their status.
 _LAST_STATUSES = 5.0
+#: Seconds after the drain timeout at which a process is ended by force.
+CLEANUP = 10.0
+_TASK_FAILED = "a background task of the services failed"
 
 _log = logging.getLogger("orbit_lite.run")
 
@@ -53,49 +61,123 @@ class Serving:
         self._sock = sock
         self._http = http
         self._logging = NodeLogging(settings.log_level, settings.log_format)
-        self._named = import_names(settings.names)
+        with self._loading():
+            self._named = import_names(settings.names)
+        self._must_stop = asyncio.Event()
+        self._has_failed = False
         self._tasks = Tasks()
-        self._cleanup = AsyncExitStack()
+        self._cleanup = AsyncExitStack()  # of the servers, not of the services
         self._health = HealthState()
         self._servers: list[Server] = []
         self._http_port: HttpPort | None = None
 
     async def run(self, stopping: Callable[[], Awaitable[object]], on_ready: Callable[[list[str]], None]) -> None:
-        """Serve until `stopping` returns. Raises OrbitError if the start fails.
+        """Serve until `stopping` returns. Raises OrbitError if the start fails, or a background task of the services.
+
+        The user's generators run in this task, which a task group around their `yield` cancels when one of its tasks
+        fails. So the servers run in another task, where they can still drain.
 
         Args:
             on_ready: called with the names of the user's services, once calls succeed.
         """
+        resources = AsyncExitStack()
+
+        async def await_stop() -> None:
+            await stopping()
+            self._must_stop.set()
+
+        self._tasks.spawn(await_stop(), "stop")
+        try:
+            credentials = self._watch_credentials()
+            app = await self._make_app(resources)
+            if app is not None:
+                await self._outlast(create_task(self._serve(app, credentials, on_ready), name="serve"))
+        finally:
+            await self._close(resources)
+        if self._has_failed:
+            raise ConfigurationError(f"{_TASK_FAILED}: see the log")
+
+    def limit_exit(self, status: int) -> None:
+        """End the process by force, with this status, if it outlasts the time for the drain and the clean-up."""
+        deadline = time.monotonic() + self.drain_timeout + CLEANUP
+        exit_by(deadline, status, _log, "exiting without waiting for the calls, tasks or threads that are left")
+
+    @contextmanager
+    def _loading(self) -> Iterator[None]:
+        """Log the traceback if the user's code fails in the block."""
+        try:
+            yield
+        except ConfigurationError as error:
+            self._logging.settle()  # the program may have disabled our loggers
+            cause = error.__cause__
+            modules = [name.partition(":")[0] for name in self._settings.names]
+            if cause is not None and not any(is_missing(module, cause) for module in modules):
+                _log.critical("the services cannot start", exc_info=cause)
+            raise
+
+    async def _make_app(self, resources: AsyncExitStack) -> ServerApp | None:
+        """Make the services. Return None if a signal or a failed background task interrupts that."""
         start = asyncio.timeout(None)
 
-        async def interrupt_start() -> None:
-            await stopping()
+        async def interrupt() -> None:
+            await self._must_stop.wait()
             start.reschedule(0)
 
         try:
             async with start:
-                interrupter = self._tasks.spawn(interrupt_start(), "stop during the start")
+                interrupter = self._tasks.spawn(interrupt(), "stop during the start")
                 try:
-                    names = await self._start()
+                    with self._loading():
+                        return await make_app(self._named, resources)
                 finally:
                     interrupter.cancel()
-            on_ready(names)
-            compile_early()
-            await stopping()
-            await self._drain()
         except TimeoutError:
             if not start.expired():
                 raise
-        finally:
-            await self._tasks.cancel()
-            try:
-                await self._cleanup.aclose()
-            except Exception:  # noqa: BLE001  # the server has stopped, so nobody could handle it
-                _log.exception("the clean-up of the services failed")
+        except asyncio.CancelledError:
+            self._fail()
+        return None
 
-    async def _start(self) -> list[str]:
-        credentials = self._watch_credentials()
-        app = await make_app(self._named, self._cleanup)
+    async def _outlast(self, serving: asyncio.Task[None]) -> None:
+        """Wait for the servers' task, however often this task is cancelled."""
+        while not serving.done():
+            try:
+                await asyncio.wait([serving])
+            except asyncio.CancelledError:
+                if not serving.cancelling():  # else the loop ends, and cancels all tasks
+                    self._fail()
+        serving.result()
+
+    def _fail(self) -> None:
+        if self._has_failed:
+            return
+        self._has_failed = True
+        _log.error("%s: its traceback follows after the drain", _TASK_FAILED)
+        self._must_stop.set()
+        self.limit_exit(1)
+        # A clean-up may wait for the failed task forever, and only the end of the task group reveals the error.
+        if (task := asyncio.current_task()) is not None:
+            task.get_loop().call_later(self.drain_timeout + CLEANUP - 1, task.cancel)
+
+    async def _close(self, resources: AsyncExitStack) -> None:
+        """Run the clean-up of the user's generators. A task group raises the errors of its tasks here."""
+        with suppress(asyncio.CancelledError):  # AnyIO repeats its cancellation until the task group has ended
+            await self._tasks.cancel()
+        try:
+            await resources.aclose()
+        except Exception:  # noqa: BLE001  # the server has stopped, so nobody could handle it
+            _log.exception(_TASK_FAILED if self._has_failed else "the clean-up of the services failed")
+
+    async def _serve(
+        self, app: ServerApp, credentials: ClusterCredentials | None, on_ready: Callable[[list[str]], None]
+    ) -> None:
+        async with self._cleanup:
+            on_ready(await self._start(app, credentials))
+            compile_early()
+            await self._must_stop.wait()
+            await self._drain()
+
+    async def _start(self, app: ServerApp, credentials: ClusterCredentials | None) -> list[str]:
         self._logging.settle()
         names = _names_of(app.services)
         health = self._health_service(app, names)
@@ -103,15 +185,7 @@ class Serving:
         if self._settings.reflection and set(NAMES).isdisjoint(names):
             services += _reflection_of(services)
         make = Server if self._http is None else partial(rpc.AsgiServer, origins=self._settings.origins)
-        server = await self._open(
-            make(
-                services,
-                config=app.config,
-                guard=None if app.guard is None else _except_health(app.guard),
-                interceptors=[_except_health(interceptor) for interceptor in app.interceptors],
-                tracing=app.tracing,
-            )
-        )
+        server = await self._open(make(replace(app, services=services)))
         probes = None
         if credentials is not None:
             probes = await self._open(Server(map(_OnlyMethods, services), guard=_refuse_all_but_health))
@@ -193,6 +267,7 @@ class _OnlyMethods:
 
     def __init__(self, service: Servable) -> None:
         self._service = service
+        self.__guard__ = getattr(service, "__guard__", None)
 
     def __mapping__(self) -> Mapping[str, Any]:
         return self._service.__mapping__()
@@ -200,17 +275,8 @@ class _OnlyMethods:
 
 def _refuse_all_but_health(call: Any) -> None:
     """Guard the server for callers without TLS."""
-    if not _is_health(call.method.path):
+    if not is_health(call.method.path):
         raise Unauthenticated("this server needs TLS, except for health checks: begin its address with https://")
-
-
-def _is_health(path: str) -> bool:
-    return path.startswith(f"/{_HEALTH}/")
-
-
-def _except_health(function: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Wrap a guard or an interceptor, so that it sees no health check."""
-    return lambda call: nullcontext() if _is_health(call.method.path) else function(call)
 
 
 def _names_of(services: Iterable[Servable]) -> list[str]:

@@ -31,10 +31,15 @@ def import_user_module(module: str, kind: str) -> ModuleType:
     try:
         return importlib.import_module(module)
     except (Exception, SystemExit) as error:
-        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+        if is_missing(module, error):
             places = f"{sys.path[0] or 'the current folder'}, on PYTHONPATH and among installed packages"
             raise ConfigurationError(f"{kind} {quote(module)!r} was not found: looked in {places}") from error
         raise ConfigurationError(f"{kind} {quote(module)!r} failed: {describe_failure(error)}") from error
+
+
+def is_missing(module: str, error: BaseException) -> bool:
+    """Return whether an import's error means that the module itself does not exist, or a package above it."""
+    return isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}.")
 
 
 def describe_failure(error: BaseException, function: str = "<module>") -> str:

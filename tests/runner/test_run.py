@@ -78,6 +78,31 @@ async def hangs():
     say("opening")
     await asyncio.Event().wait()
 
+async def mail():
+    while not os.path.exists("fail"):
+        await asyncio.sleep(0.01)
+    os.remove("fail")
+    raise ConnectionError("no mail server")
+
+async def mailing():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(mail())
+        yield Till()
+        say("closed")
+
+async def mailing_by_anyio():
+    import anyio
+    async with anyio.create_task_group() as group:
+        group.start_soon(mail)
+        yield Till()
+        say("closed")
+
+async def awaits_its_mail():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(mail())
+        yield Till()
+        await asyncio.Event().wait()
+
 def crashes():
     os._exit(3)
 
@@ -129,7 +154,8 @@ class Command(subprocess.Popen):
     def error(self):
         out, err = self.communicate(timeout=PATIENCE)
         assert (self.returncode, out) == (1, ""), err
-        assert "Traceback" not in err
+        assert not re.search("^Traceback", err, re.MULTILINE)
+        self.log = err
         return json.loads(err.splitlines()[-1])["error"]["message"]
 
     def do(self, text, **options):
@@ -291,6 +317,86 @@ def test_a_constructor_that_raises_ends_the_command_and_names_its_line(run, mode
     assert re.match(r"till:Till failed: LookupError: no database \(.*till.py, line", run("till:Till", *mode).error())
 
 
+UNSTARTABLE = """
+import asyncio, logging.config
+logging.config.dictConfig({"version": 1})
+
+async def look_up(key):
+    return {}[key]
+
+async def app():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(look_up("data" + "base"))
+        group.create_task(look_up("ca" + "che"))
+"""
+
+
+@pytest.mark.parametrize(
+    ("last_line", "options"),
+    [
+        ("", ()),
+        pytest.param("", (*WORKERS, "--log-format", "text"), marks=pytest.mark.slow),
+        pytest.param("asyncio.run(app())", ("--log-level", "critical"), marks=pytest.mark.slow),
+    ],
+)
+def test_a_failed_start_shows_the_traceback_of_each_exception(run, last_line, options, tmp_path):
+    (tmp_path / "shop.py").write_text(UNSTARTABLE + last_line, "utf-8")
+    command = run("shop:app", *options)
+    command.error()
+    for text in ("KeyError: 'database'", "KeyError: 'cache'", " look_up"):
+        assert text in command.log
+
+
+@pytest.mark.parametrize(
+    ("name", "when"),
+    [
+        ("mailing", "serving"),
+        pytest.param("mailing", "draining", marks=pytest.mark.slow),
+        pytest.param("mailing", "in a worker", marks=pytest.mark.slow),
+        pytest.param("mailing_by_anyio", "serving", marks=pytest.mark.slow),
+    ],
+)
+def test_a_failed_background_task_lets_calls_finish_and_is_logged(run, name, when, threads, tmp_path):
+    if name == "mailing_by_anyio":
+        pytest.importorskip("anyio")
+    command = run(f"till:{name}", *(["--workers", 1] if when == "in a worker" else [])).ready()
+    call = threads.submit(command.do, "wait")
+    assert command.stdout.readline() == "waiting\n"
+    if when == "draining":
+        command.terminate()
+        command.logs("stopping")
+    (tmp_path / "fail").touch()
+    command.logs("a background task")
+    (tmp_path / "go").touch()
+    assert call.result() == "done"
+    assert command.stdout.readline() == "closed\n"
+    assert "in mail" in json.loads(command.logs("no mail server"))["traceback"]
+    if when == "in a worker":
+        command.logs("ended with 1")
+        eventually(lambda: command.do("") == "done")
+    else:
+        assert "a background task" in command.logs('{"error"')
+        assert command.wait(PATIENCE) == 1
+
+
+@pytest.mark.slow
+def test_a_failed_background_task_is_logged_although_the_clean_up_waits_for_it(run, tmp_path):
+    command = run("till:awaits_its_mail", "--drain-timeout", "100ms").ready()
+    (tmp_path / "fail").touch()
+    command.logs("no mail server")
+    assert command.wait(PATIENCE) == 1
+
+
+@pytest.mark.slow
+def test_a_spawned_worker_ends_its_process_pool_and_runs_atexit(run, tmp_path):
+    ending = "import atexit, concurrent.futures as f; atexit.register(say, 'atexit'); pool = f.ProcessPoolExecutor(1)"
+    (tmp_path / "till.py").write_text(f"{PROGRAM}\n{ending}; pool.submit(int).result()", "utf-8")
+    program = "import orbit_lite._system.processes as p; p.START_METHOD = 'spawn'; import orbit_lite.__main__"
+    command = run("till:Till", "--workers", 1, launcher=("-c", program)).ready()
+    command.terminate()
+    assert command.communicate(timeout=PATIENCE)[0] == "atexit\n"
+
+
 @pytest.mark.slow
 def test_a_worker_that_dies_during_its_start_ends_the_command(run):
     assert "ended before it served" in run("till:crashes", *WORKERS).error()
@@ -385,12 +491,32 @@ def test_reload_outlasts_a_mistake_and_serves_the_changed_code(run, tmp_path):
     assert command.ready().do("") == "changed"
 
 
+@pytest.mark.slow
+def test_reload_serves_an_app_dir_once_its_missing_package_has_appeared(run, tmp_path):
+    (tmp_path / "src").mkdir()
+    (tmp_path / "till.py").rename(tmp_path / "src/till.py")
+    (tmp_path / "till_proto").rename(tmp_path / "away")
+    missing = run("till:Till")
+    assert "was not found" in missing.error()
+    assert "Traceback" not in missing.log
+    command = run("till:Till", "--reload", "--app-dir", "src")
+    command.logs("starts again when")
+    (tmp_path / "away").rename(tmp_path / "src/till_proto")  # its files keep their old times
+    assert command.ready().do("") == "done"
+    shutil.rmtree(tmp_path / "src/till_proto")
+    command.logs("starts again when")
+    assert main(["generate", "-I", str(tmp_path), "-o", f"{tmp_path}/src/till_proto", f"{tmp_path}/till.proto"]) == 0
+    assert command.ready().do("") == "done"
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
         ("till", "is not MODULE:NAME"),
         ("till:Till -b 0.0.0.0", "--insecure"),
         ("till:Till -b localhost:80", "--grpc-port"),
+        ("till:Till -b unix:/run/till.sock", "not supported"),
+        ("till:Till --app-dir no_such_folder", "does not exist"),
         ("till:Till --origin https://shop.example", "needs --http-port"),
         ("till:Till --workers 0", "--workers"),
         ("till:Till --workers auto --reload", "leave out --workers"),

@@ -41,6 +41,8 @@ from orbit_lite.rpc.server._binding import bind_for_workers
 if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
 
+    from orbit_lite._system.forked import ForkedProgram
+
 __all__ = ["Worker", "run_workers"]
 
 log = logging.getLogger("orbit_lite.rpc")
@@ -143,7 +145,7 @@ class _Place:
 
     def __init__(self, index: int) -> None:
         self.index = index
-        self.process: BaseProcess | None = None
+        self.process: BaseProcess | ForkedProgram | None = None
         self.control: _ConnectionBase[bytes, bytes] | None = None
         self.started = 0.0
         self.next_start = 0.0
@@ -221,13 +223,8 @@ class _Supervisor:
             others = [other.control for other in self._places if other.control is not None]
             copies = [*others, ours, self._wake, self._waker, *([self._reserved] if BALANCES_PORTS else [])]
         try:
-            process = self._context.Process(  # type: ignore[attr-defined]  # only BaseContext lacks it
-                target=_work,
-                args=(self._entries[place.index], place.index, sock, theirs),
-                kwargs={"copies": copies},
-                name=f"worker {place.index}",
-                daemon=False,
-            )
+            work = partial(_work, self._entries[place.index], place.index, sock, theirs, copies=copies)
+            process = self._make_process(work, f"worker {place.index}")
             process.start()
         except BaseException:
             ours.close()
@@ -238,6 +235,10 @@ class _Supervisor:
                 sock.close()
         place.process, place.control, place.started = process, ours, time.monotonic()
         log.info("worker %d is process %d", place.index, process.pid)
+
+    def _make_process(self, work: Callable[[], None], name: str) -> BaseProcess | ForkedProgram:
+        make: type[BaseProcess] = self._context.Process  # type: ignore[attr-defined]  # only BaseContext lacks it
+        return make(target=work, name=name, daemon=False)
 
     def _bury(self) -> None:
         """Clean up after workers that have ended, and schedule their successors."""
