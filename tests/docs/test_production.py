@@ -1,0 +1,92 @@
+"""The apps of "Run a service in production" do what the page says, with workers and without."""
+
+import asyncio
+import re
+import urllib.request
+from pathlib import Path
+
+import pytest
+from grpclib.const import Cardinality
+
+from orbit_lite.cli.main import main
+from orbit_lite.rpc import Channel
+from tests import needs
+from tests.laws.serving.callers import Cell
+from tests.laws.serving.ways import PATIENCE, Served
+
+pytestmark = [pytest.mark.slow, needs.signals, pytest.mark.parametrize("way", ["run", "workers"])]
+
+PAGES = Path(__file__).parents[2] / "docs/grpc"
+GREET = "/hello.Greeter/Greet"
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    """A folder with the files of the page, and their generated packages."""
+    pytest.importorskip("grpc_tools")
+    folder = tmp_path_factory.mktemp("production")
+    for page in ("first-service.md", "production.md"):
+        for name, code in re.findall(r"(?ms)^```(?:python|proto) (\S+)\n(.*?)^```", (PAGES / page).read_text("utf-8")):
+            (folder / name).write_text(code, "utf-8")
+    for name in ("hello", "clock"):
+        assert main(["generate", "-I", str(folder), "-o", f"{folder}/{name}_proto", f"{folder}/{name}.proto"]) == 0
+    return folder
+
+
+@pytest.fixture
+def serve(way, project, tmp_path):
+    return lambda app, **env: Served(way, app, tmp_path, env={"PYTHONPATH": str(project), **env})
+
+
+async def call(served, path, caller="native", **options):
+    async with Cell(served, caller) as cell:
+        assert (await cell.call(path=path, **options)).status == "OK"
+
+
+async def test_the_access_log_has_the_id_that_the_caller_sends_or_gets(serve):
+    with serve("logged:app") as served:
+        await call(served, GREET, "connect", metadata={"x-request-id": "order-7"})
+        async with (
+            Channel("127.0.0.1", served.port) as channel,
+            channel.request(GREET, Cardinality.UNARY_UNARY, bytes, bytes) as stream,
+        ):
+            await stream.send_message(b"", end=True)
+            await stream.recv_message()
+        assert served.stop() == 0
+    logged = re.findall(rf"access {GREET} OK duration_ms=\S+ request_id=(\S+)", served.log)
+    assert sorted(logged) == sorted(["order-7", stream.trailing_metadata["x-request-id"]])
+
+
+async def test_the_last_call_is_traced_and_a_probe_is_not(serve):
+    pytest.importorskip("opentelemetry.sdk")
+    with serve("traced:app", OTEL_BSP_SCHEDULE_DELAY="600000") as served:
+        await call(served, "/grpc.health.v1.Health/Check")
+        await call(served, GREET)
+        assert served.stop() == 0
+    assert re.findall(r'"rpc.method": "(.*)"', served.log) == [GREET[1:]]
+
+
+async def test_the_programs_metrics_count_the_calls_of_all_workers(serve, project, tmp_path, reserve_port):
+    pytest.importorskip("prometheus_client")
+    port = reserve_port()
+    program = (project / "counted.py").read_text("utf-8")
+    (tmp_path / "counted.py").write_text(program.replace("50055", str(port)), "utf-8")
+    with serve("counted:Greeter", PROMETHEUS_MULTIPROC_DIR=str(tmp_path)) as served:
+        for _ in range(10):
+            await call(served, GREET)
+        with await asyncio.to_thread(urllib.request.urlopen, f"http://127.0.0.1:{port}/metrics") as response:
+            assert b"greetings_total 10.0" in response.read()
+
+
+async def test_the_endless_stream_ends_well_at_the_drain(serve):
+    with serve("ticking:app") as served:
+        async with (
+            Channel("127.0.0.1", served.port) as channel,
+            channel.request("/clock.Clock/Follow", Cardinality.UNARY_STREAM, bytes, bytes) as stream,
+        ):
+            await stream.send_message(b"", end=True)
+            assert await stream.recv_message() == b"\x08\x01"
+            served.process.terminate()
+            async for _ in stream:  # raises unless the status is OK
+                pass
+        assert await asyncio.to_thread(served.process.wait, PATIENCE) == 0
