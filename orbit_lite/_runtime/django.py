@@ -1,4 +1,4 @@
-"""Closes Django's stale database connections around steps and blocking methods, as its handlers do around requests.
+"""Closes Django's stale database connections around steps, blocking methods and handlers in threads.
 
 Django keeps one connection for each thread, and leaves it to its host to close those that are broken or older than
 `CONN_MAX_AGE`. Nothing happens here unless the program has imported and configured Django.

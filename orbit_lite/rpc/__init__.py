@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from orbit_lite.rpc.rpc_config import ServerConfig as ServerConfig
     from orbit_lite.rpc.rpc_config import TransportConfig as TransportConfig
     from orbit_lite.rpc.server._app import ServerApp as ServerApp
+    from orbit_lite.rpc.server._threads.decorator import in_thread as in_thread
     from orbit_lite.rpc.server._web.asgi import AsgiServer as AsgiServer
     from orbit_lite.rpc.server.call import ServerCall as ServerCall
     from orbit_lite.rpc.server.failures import status_of as status_of
@@ -83,6 +84,7 @@ _lazy.offer(
         "orbit_lite.rpc.rpc_config": "BreakerConfig PoolConfig RetryConfig ServerConfig TransportConfig",
         "orbit_lite.rpc.server._web.asgi": "AsgiServer",
         "orbit_lite.rpc.server._app": "ServerApp",
+        "orbit_lite.rpc.server._threads.decorator": "in_thread",
         "orbit_lite.rpc.server.call": "ServerCall",
         "orbit_lite.rpc.server.failures": "status_of",
         "orbit_lite.rpc.server.serving": "DrainResult Server",

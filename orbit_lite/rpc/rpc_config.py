@@ -309,6 +309,10 @@ class ServerConfig(Config):
     """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the
     late calls. It never refuses calls of Raft, health checks, transactions or operators."""
 
+    max_threads: int = whole(40, 1, 100_000)
+    """Maximum handlers with `in_thread` that run at once. Further calls of such handlers wait for a thread, until their
+    deadline. A stream keeps its thread until it ends."""
+
     report_load: bool = flag(False)
     """Report calls, errors and CPU time per second to clients, for their `weighted` policy (ORCA, gRFC A51)."""
 

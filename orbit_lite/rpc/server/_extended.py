@@ -13,6 +13,7 @@ from multidict import MultiDict
 from orbit_lite.errors import SerializationError
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._extensions import Extensions
+from orbit_lite.rpc.server._threads.services import advise
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.wire.errors import StatusReply
@@ -56,6 +57,7 @@ class ExtendedCall(ServerCall[Any, Any]):
         except Exception as error:
             if self.is_over or self._told_status:
                 raise
+            advise(handler, error)
             reply = status_of(error)
             await self._conclude(reply, error.details if isinstance(error, GRPCError) else reply.details)
         finally:

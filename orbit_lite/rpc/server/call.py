@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import cached_property
 from time import monotonic
-from typing import Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import ref
 
 from grpclib.const import Status as GrpclibStatus  # handlers written for grpclib pass it
@@ -50,6 +50,9 @@ from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataError, Metad
 from orbit_lite.rpc.wire.serialization import decoder, encoder
 from orbit_lite.rpc.wire.status import ErrorCode
 from orbit_lite.telemetry.metrics import BATCH, Histogram, MethodStats
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.server._threads.pool import ThreadPool
 
 __all__ = ["ServedMethod", "ServerCall"]
 
@@ -97,7 +100,7 @@ class ServedMethod:
         stats: counts the method's calls, and measures its messages. None keeps no statistics.
     """
 
-    __slots__ = ("decode", "frame", "frame_packed", "max_send_size", "max_size", "method", "stats")
+    __slots__ = ("_thread_pool", "decode", "frame", "frame_packed", "max_send_size", "max_size", "method", "stats")
 
     def __init__(
         self,
@@ -110,6 +113,8 @@ class ServedMethod:
     ) -> None:
         self.method = method
         self.stats = stats
+        #: Returns the threads for a handler with `in_thread`. The server sets it.
+        self._thread_pool: Callable[[], ThreadPool] | None = None
         self.max_size = max_size
         self.max_send_size = max_send_size or max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)

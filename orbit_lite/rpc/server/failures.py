@@ -12,7 +12,7 @@ from typing import cast
 from grpclib.exceptions import GRPCError, StreamTerminatedError  # generated services raise the first, as users do
 
 from orbit_lite._system import in_forked_child
-from orbit_lite.errors import OrbitError, Status
+from orbit_lite.errors import OrbitError, Status, quote
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.wire.details import as_details
 from orbit_lite.rpc.wire.errors import Internal, StatusReply, told_to_caller
@@ -84,7 +84,8 @@ def _log_bug(exception: BaseException) -> str:
     call = current_call()
     extra = {} if call is None else {"method": call.method, "peer": str(call.peer)}
     extra["reference"] = reference
-    log.error("handler failed: %s, reference %s", kind, reference, exc_info=exception, extra=extra)
+    notes = "".join(f"; {quote(str(note))}" for note in getattr(exception, "__notes__", ()))  # `run` logs none itself
+    log.error("handler failed: %s, reference %s%s", kind, reference, notes, exc_info=exception, extra=extra)
     return reference
 
 

@@ -12,6 +12,7 @@ from grpclib.const import Handler
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.fast import FAST
 from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.server._threads.services import handler_of
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.shortcut import Shortcut
 
@@ -71,7 +72,7 @@ def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | N
                 logging.getLogger("orbit_lite.rpc").warning("%s is not served: `__mapping__` gives no Handler", path)
                 continue
             method = Method.of(path, handler.cardinality, handler.request_type, handler.reply_type)
-            routes[path] = Route(method, handler.func, guards)
+            routes[path] = Route(method, handler_of(handler.func), guards)
         if FAST and hasattr(service, "__shortcuts__"):
             for path, answer in service.__shortcuts__().items():
                 routes[path].shortcut = Shortcut(answer, guards)

@@ -44,8 +44,9 @@ from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import ServerConfig
-from orbit_lite.rpc.server._app import ServerApp, server_arguments
+from orbit_lite.rpc.server._app import ServerApp, is_health, server_arguments
 from orbit_lite.rpc.server._guards import run_guards
+from orbit_lite.rpc.server._threads.services import ServerThreads, advise
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import _log_late, status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
@@ -177,6 +178,7 @@ class Server:
         handlers = list(handlers)
         self._task_lists = [handler.__tasks__ for handler in handlers if hasattr(handler, "__tasks__")]
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
+        self._threads = ServerThreads(self.config.max_threads)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
         self._connections: set[Connection] = set()
         self._make: Callable[[], Connection] | None = None
@@ -460,13 +462,16 @@ class Server:
             self._expiry.add(call, deadline.at)
 
     def _prepare(self, method: Method) -> ServedMethod:
-        return ServedMethod(
+        served = ServedMethod(
             method,
             self.config.max_message_size,
             max_send_size=self.config.max_send_size,
             packed=self._packed,
             stats=self.stats.method(method.path) if self._counts else None,
         )
+        pool = method.path if is_health(method.path) else "handlers"  # a health check waits for no other method
+        served._thread_pool = partial(self._threads.pool, pool)
+        return served
 
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's guards and its handler. Then send the call's status: OK, or the error that was raised."""
@@ -504,6 +509,7 @@ class Server:
             raise
         except BaseException as error:  # noqa: BLE001  # status_of logs what the caller does not get
             if not call.is_over:
+                advise(route.func, error)
                 self._conceal(error)
                 call.finish(status_of(error))
             else:
@@ -567,7 +573,7 @@ class Server:
             _, late = await asyncio.wait(running, timeout=grace)
         else:
             late = set()
-        if not late and (tasks := self._service_tasks()):
+        if not late and (tasks := {*self._service_tasks(), *self._threads.endings()}):
             await asyncio.wait(tasks, timeout=max(0.0, until - asyncio.get_running_loop().time()))
         self._end_calls(late)
         await self._wait_for(late | self._cancel_service_tasks())
@@ -599,6 +605,7 @@ class Server:
         if self._look is not None:
             self._look.cancel()
         self.queue.close()
+        self._threads.close()
         self._listeners.stop()
         self._end_calls(list(self._calls))
         self._cancel_service_tasks()
@@ -639,11 +646,15 @@ class Server:
                 self._cancel_call(call)
 
     async def _wait_for(self, tasks: set[asyncio.Task[None]]) -> None:
-        """Wait until cancelled handlers have cleaned up, at most cancel_grace."""
-        if not tasks:
+        """Wait until cancelled handlers have cleaned up and their threads have returned, at most cancel_grace."""
+        threads = self._threads.endings()
+        if not tasks and not threads:
             return
-        _, stuck = await asyncio.wait(tasks, timeout=self.config.cancel_grace)
-        for task in stuck:
+        _, stuck = await asyncio.wait({*tasks, *threads}, timeout=self.config.cancel_grace)
+        for ending in stuck.intersection(threads):
+            ending.cancel()
+            log.warning("%s still runs in its thread; the server stops without it", threads[ending])
+        for task in tasks & stuck:
             name = self._calls[task].method.path if task in self._calls else task.get_name()
             log.warning("handler of %s did not end when cancelled", name)
 

@@ -6,13 +6,14 @@ It prints its ports as `orbit-lite run --json` does, and drains at SIGTERM.
 import asyncio
 import json
 import logging
+import os
 import pkgutil
 import signal
 import sys
 
 from orbit_lite import rpc
 
-DRAIN_TIMEOUT = 30
+DRAIN_TIMEOUT = float(os.environ.get("DRAIN_TIMEOUT", "30"))
 
 
 def arguments_of(app):

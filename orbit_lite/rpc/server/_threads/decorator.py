@@ -1,0 +1,132 @@
+"""The decorator `in_thread`, which gives a blocking method the form that generated services expect."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
+from functools import cache, wraps
+from types import CoroutineType
+from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+
+from orbit_lite.rpc.context import current_call
+from orbit_lite.rpc.rpc_config import ServerConfig
+from orbit_lite.rpc.server._threads.job import END, Job
+from orbit_lite.rpc.server._threads.pool import ThreadPool
+from orbit_lite.rpc.server.call import ServerCall
+
+P = ParamSpec("P")
+S = TypeVar("S")
+Q = TypeVar("Q")
+R = TypeVar("R")
+
+
+@overload
+def in_thread(
+    method: Callable[[S, Iterator[Q]], Iterable[R]],
+) -> Callable[Concatenate[S, AsyncIterator[Q], ...], AsyncIterator[R]]: ...
+@overload
+def in_thread(
+    method: Callable[[S, Iterator[Q]], R],
+) -> Callable[Concatenate[S, AsyncIterator[Q], ...], CoroutineType[Any, Any, R]]: ...
+@overload
+def in_thread(method: Callable[P, Iterable[R]]) -> Callable[P, AsyncIterator[R]]: ...
+@overload
+def in_thread(method: Callable[P, R]) -> Callable[P, CoroutineType[Any, Any, R]]: ...
+def in_thread(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Make a service's `def` method a handler that runs in a thread, so that it may block.
+
+    A stream of requests comes as a blocking iterator. For a stream of replies, write a generator. Each call stays on
+    one thread, and has its context variables there. `ServerConfig.max_threads` limits the threads of a server.
+
+    Raises TypeError for an `async def`.
+    """
+    if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+        raise TypeError("in_thread takes a plain `def`: remove `async`, or the decorator")
+
+    @wraps(method)
+    def handler(*args: Any, **kwargs: Any) -> _Invocation:
+        return _Invocation(method, args, kwargs)
+
+    vars(handler)["_is_in_thread"] = True
+    return handler
+
+
+class _Invocation(Coroutine[Any, Any, Any], AsyncIterator[Any]):
+    """What a decorated method returns. A service awaits it for one reply, or iterates over it for a stream.
+
+    So the schema decides which of the two the method gives, even if another decorator hides that it is a generator.
+    """
+
+    def __init__(self, *call: Any) -> None:
+        self._call = call
+        self._started: Any = None
+
+    def _as(self, form: Callable[..., Any]) -> Any:
+        if self._started is None:
+            self._started = form(*self._call)
+        return self._started
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        steps: Generator[Any, None, Any] = self._as(_reply).__await__()
+        return steps
+
+    def send(self, value: Any) -> Any:
+        return self._as(_reply).send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._as(_reply).throw(*error)
+
+    def __anext__(self) -> Any:
+        return anext(self._as(_replies))
+
+    async def aclose(self) -> None:
+        await self._as(_replies).aclose()
+
+
+async def _reply(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    pool = _pool_of(_served_call())
+    job = Job(method, args, kwargs, streams=False)
+    pool.submit(job)
+    try:
+        return await job.next_reply()
+    finally:
+        job.leave()
+        pool.withdraw(job)
+
+
+async def _replies(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncGenerator[Any]:
+    call = _served_call()
+    pool = _pool_of(call)
+    job = Job(method, args, kwargs, streams=True)
+    pool.submit(job)
+    task = call.task if call is not None and call.task is asyncio.current_task() else None
+    if task is not None:  # betterproto's own base class leaves this generator to the garbage collector
+        task.add_done_callback(job.leave)
+    try:
+        while (reply := await job.next_reply()) is not END:
+            yield reply
+    finally:
+        job.leave()
+        pool.withdraw(job)
+        if task is not None:
+            task.remove_done_callback(job.leave)
+
+
+def _served_call() -> ServerCall[Any, Any] | None:
+    context = current_call()
+    call = None if context is None or context.served is None else context.served()
+    return call if isinstance(call, ServerCall) else None
+
+
+def _pool_of(call: ServerCall[Any, Any] | None) -> ThreadPool:
+    served = None if call is None else call._served
+    if served is None or served._thread_pool is None:
+        return _shared_pool()
+    return served._thread_pool()
+
+
+@cache
+def _shared_pool() -> ThreadPool:
+    """Return the threads for handlers that grpclib's server calls, or a test without a server."""
+    return ThreadPool(ServerConfig().max_threads)

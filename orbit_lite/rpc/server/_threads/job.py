@@ -1,0 +1,197 @@
+"""One call of a blocking handler: what its thread does, and how the event loop talks to that thread.
+
+The thread never touches the call's stream. It asks the loop for each request, and hands each reply to the handler's
+task. A generator goes on only when its reply was sent, so flow control holds it back like an async generator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from contextvars import copy_context
+from queue import SimpleQueue
+from typing import Any, Self
+
+from orbit_lite._runtime.django import close_stale_connections
+from orbit_lite._runtime.futures import settle
+from orbit_lite.rpc.context import current_deadline, deadline_scope
+from orbit_lite.rpc.server.failures import _log_late
+from orbit_lite.rpc.wire.errors import Cancelled, DeadlineExceeded
+
+#: Stands for the end of the requests or of the replies.
+END = object()
+
+
+class Job:
+    """Calls a function in a thread. Create it in the handler's task, whose context variables the function gets.
+
+    Only `run` and `report` are for the thread. All other methods are for the event loop.
+
+    Args:
+        args: the function's arguments. Here and in `kwargs`, an async iterator is replaced by a blocking iterator.
+        streams: whether the function's result is an iterable of replies.
+    """
+
+    def __init__(
+        self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], *, streams: bool
+    ) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.function = function
+        self._requests: list[_Requests] = []
+        self._args = [self._for_thread(value) for value in args]
+        self._kwargs = {name: self._for_thread(value) for name, value in kwargs.items()}
+        self._context = copy_context()
+        self._deadline = current_deadline()
+        self._go_on: SimpleQueue[None] | None = SimpleQueue() if streams else None
+        self._has_reply: asyncio.Future[None] = self.loop.create_future()
+        self._ending: asyncio.Future[None] | None = None
+        self._reply: Any = None
+        self._error: BaseException | None = None
+        self._is_left = False
+        self._is_reported = False
+
+    def _for_thread(self, argument: object) -> object:
+        if not isinstance(argument, AsyncIterator):
+            return argument
+        self._requests.append(_Requests(argument, self.loop))
+        return self._requests[-1]
+
+    # ---------------------------------------------------------------- on the event loop
+
+    async def next_reply(self) -> Any:
+        """Return the function's result, or raise its exception. For a stream, return its next reply, or END."""
+        if self._go_on is not None and self._has_reply.done():
+            self._has_reply = self.loop.create_future()
+            self._go_on.put(None)
+        await self._has_reply
+        if self._error is not None:
+            raise self._take_error(self._error)
+        return self._reply
+
+    def leave(self, _: object = None) -> None:
+        """Tell the thread that nobody waits for it any more."""
+        self._is_left = True
+        if self._go_on is not None:
+            self._go_on.put(None)
+        for requests in self._requests:
+            requests.interrupt()
+        if self._is_reported:
+            self._log_unseen_error()
+
+    def ending(self) -> asyncio.Future[None]:
+        """Return the future that is done when the thread has finished this job."""
+        if self._ending is None:
+            self._ending = self.loop.create_future()
+        return self._ending
+
+    def _wake(self) -> None:
+        if not self._has_reply.done():
+            self._has_reply.set_result(None)
+
+    def _finish(self) -> None:
+        self._is_reported = True
+        self._wake()
+        if self._is_left:
+            self._log_unseen_error()
+        if self._ending is not None:
+            settle([self._ending], None)
+
+    def _log_unseen_error(self) -> None:
+        if self._error is not None:
+            self._context.run(_log_late, self._take_error(self._error))
+
+    def _take_error(self, error: BaseException) -> BaseException:
+        self._error = None  # its traceback leads here, which would make a cycle
+        return error
+
+    # ---------------------------------------------------------------- in the thread
+
+    def run(self) -> None:
+        """Call the function unless its call is over, and keep the outcome for `report`. Never raises."""
+        try:
+            if not self._is_left:
+                self._reply = self._context.run(self._call_in_time)
+        except BaseException as error:  # noqa: BLE001  # the handler's task raises it
+            self._error = error
+
+    def report(self) -> None:
+        """Hand the outcome of `run` to the event loop."""
+        with suppress(RuntimeError):  # the loop is closed
+            self.loop.call_soon_threadsafe(self._finish)
+
+    def _call_in_time(self) -> object:
+        if self._deadline is None:
+            return self._call()
+        if self._deadline.is_over():  # the loop may be too busy to have noticed
+            raise DeadlineExceeded("the deadline passed while the call waited for a thread")
+        with deadline_scope(self._deadline):  # the call's own deadline lapses when the handler's task ends
+            return self._call()
+
+    def _call(self) -> object:
+        close_stale_connections()
+        try:
+            result = self.function(*self._args, **self._kwargs)
+            if self._go_on is None:
+                return result
+            if result is not None:
+                self._hand_over(result, self._go_on)
+        except SystemExit as error:  # on the loop it would end the process, which it does in no other thread
+            raise RuntimeError("the handler raised SystemExit") from error
+        finally:
+            close_stale_connections()
+        return END
+
+    def _hand_over(self, replies: Any, go_on: SimpleQueue[None]) -> None:
+        replies = iter(replies)
+        try:
+            for self._reply in replies:
+                if not self._is_left:
+                    self.loop.call_soon_threadsafe(self._wake)
+                    go_on.get()
+                if self._is_left:
+                    break
+        finally:
+            if hasattr(replies, "close"):
+                replies.close()
+
+
+class _Requests:
+    """The requests of a call as a blocking iterator, which the handler may also pass on to another thread.
+
+    Once the call is over, it raises Cancelled: a broken upload must not look complete.
+    """
+
+    def __init__(self, source: AsyncIterator[Any], loop: asyncio.AbstractEventLoop) -> None:
+        self._source = source
+        self._loop = loop
+        self._reading: asyncio.Task[Any] | None = None
+        self._is_interrupted = False
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        with suppress(concurrent.futures.CancelledError):
+            if not self._is_interrupted:
+                request = asyncio.run_coroutine_threadsafe(self._read(), self._loop).result()
+                if request is END:
+                    raise StopIteration
+                return request
+        raise Cancelled("the call is over")
+
+    async def _read(self) -> Any:
+        if self._is_interrupted:
+            raise asyncio.CancelledError
+        self._reading = asyncio.current_task()
+        try:
+            return await anext(self._source, END)
+        finally:
+            self._reading = None
+
+    def interrupt(self) -> None:
+        """End the thread's wait for a request. Call this on the event loop."""
+        self._is_interrupted = True
+        if self._reading is not None:
+            self._reading.cancel()

@@ -1,0 +1,84 @@
+"""What a server does about the `def` methods of its services. This module loads no code for threads until a call."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.server._threads.pool import ThreadPool
+    from orbit_lite.rpc.server.call import ServerCall
+
+log = logging.getLogger("orbit_lite.rpc")
+
+_ADVICE = (
+    "%s is a plain `def`: unless it returns an awaitable, add @in_thread from orbit_lite.rpc, or write `async def`"
+)
+
+
+class ServerThreads:
+    """The thread pools of a server. Each is made at its first use, and has at most `limit` threads."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._pools: dict[str, ThreadPool] = {}
+
+    def pool(self, name: str) -> ThreadPool:
+        """Return the pool of this name."""
+        if name not in self._pools:
+            from orbit_lite.rpc.server._threads.pool import ThreadPool  # noqa: PLC0415  # `in_thread` has loaded it
+
+            self._pools[name] = ThreadPool(self._limit)
+        return self._pools[name]
+
+    def endings(self) -> dict[asyncio.Future[None], str]:
+        """Return `ThreadPool.endings` for all pools."""
+        return {ending: name for pool in self._pools.values() for ending, name in pool.endings().items()}
+
+    def close(self) -> None:
+        """Let each thread end as soon as it has no work."""
+        for pool in self._pools.values():
+            pool.close()
+
+
+def handler_of(func: Callable[[Any], Any]) -> Callable[[Any], Awaitable[None]]:
+    """Return the function that serves a call, for a function of `__mapping__`."""
+    if getattr(func, "_is_in_thread", None) is True:  # grpclib's plugin maps the method itself
+        return partial(_serve, func)
+    method = _plain_def(func)
+    if inspect.isgeneratorfunction(method):  # betterproto's own base class takes it for an empty stream
+        log.warning(_ADVICE, method.__qualname__)
+    return func
+
+
+async def _serve(method: Callable[[Any], Any], call: ServerCall[Any, Any]) -> None:
+    invocation = method(call if call.method.client_streaming else await call.recv_message())
+    if call.method.server_streaming:
+        async with aclosing(invocation):
+            async for reply in invocation:
+                await call.send_message(reply)
+    else:
+        await call.send_message(await invocation)
+
+
+def advise(func: object, error: BaseException) -> None:
+    """Add a note about `in_thread` to a TypeError of a plain `def` handler, as awaiting its message raises."""
+    if type(error) is TypeError and (method := _plain_def(func)) is not None:
+        error.add_note(_ADVICE % method.__qualname__)
+
+
+def _plain_def(func: Any) -> Any:
+    """Return the service's method behind a function of `__mapping__` if it is a plain `def`, and otherwise None."""
+    service = getattr(func, "__self__", None)
+    if not hasattr(service, "__mapping__"):
+        return None
+    name = getattr(func, "__name__", "").removeprefix("__rpc_")  # the generated `__rpc_greet` calls `greet`
+    method = getattr(service, name, None)
+    if not inspect.ismethod(method) or not inspect.isfunction(method.__func__) or hasattr(method, "_is_in_thread"):
+        return None
+    return None if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method) else method

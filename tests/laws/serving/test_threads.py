@@ -1,0 +1,97 @@
+"""The laws of serving hold for handlers with `in_thread`."""
+
+import asyncio
+
+import pytest
+
+from tests import needs
+from tests.laws.serving.apps.probe import Note
+from tests.laws.serving.callers import UNARY, Cell
+from tests.laws.serving.ways import Served
+
+APP = "threaded:app"
+SLOW_WAYS = {"run", "workers"}
+
+
+async def texts(cell, kind, text, **options):
+    outcome = await cell.call(kind, [Note(text)] * (1 + kind.client_streaming), **options)
+    assert outcome.status == "OK", outcome
+    assert len(outcome.replies) == 1 + kind.server_streaming
+    return {Note().parse(reply).text for reply in outcome.replies}
+
+
+async def leave_a_thread(cell, name):
+    """Let a call expire while its handler waits for the file `name`."""
+    timeout = 0.05
+    while f"began {name}" not in cell.served.events:  # on a busy machine, a call may expire before it begins
+        assert (await cell.call(UNARY, [Note(name)], timeout=timeout)).status == "DEADLINE_EXCEEDED"
+        timeout *= 2
+
+
+def skip_grpclib(way):
+    if way == "grpclib":
+        pytest.skip("grpclib's server has no ServerConfig, guard, current call or drain")
+
+
+async def test_a_call_stays_on_one_thread(cell, kind):
+    (text,) = await texts(cell, kind, "a")
+    assert text.startswith("a in_thread ")
+
+
+async def test_the_thread_has_the_context_of_its_call(cell, kind):
+    skip_grpclib(cell.served.way)
+    path = f"/laws.Probe/{kind.name}"
+    assert await texts(cell, kind, "context", metadata={"user": "ada"}, timeout=60) == {f"{path} ada True"}
+    assert await texts(cell, kind, "context", timeout=60) == {f"{path} None True"}
+
+
+async def test_a_crash_in_a_thread_is_logged(cell, kind):
+    before = len(cell.served.log)
+    assert (await cell.call(kind, [Note("crash")])).status == "UNKNOWN"
+    await cell.served.until(lambda: " answer" in cell.served.log[before:])
+
+
+async def test_the_log_names_in_thread_if_a_plain_def_returns_a_message(cell):
+    skip_grpclib(cell.served.way)
+    before = len(cell.served.log)
+    assert (await cell.call(path="/laws.Bare/UNARY_UNARY")).status == "UNKNOWN"
+    await cell.served.until(lambda: "@in_thread" in cell.served.log[before:])
+
+
+async def test_a_call_above_max_threads_waits_and_never_begins_if_it_expires(cell):
+    served, name = cell.served, f"wait-{cell.caller}"
+    skip_grpclib(served.way)
+    if served.way == "workers" and cell.caller != "native":
+        pytest.skip("each worker has its own threads, and each of these calls may reach another worker")
+    await leave_a_thread(cell, name)
+    patient = asyncio.create_task(cell.call())
+    assert (await cell.call(UNARY, [Note("wait-late")], timeout=0.05)).status == "DEADLINE_EXCEEDED"
+    assert not patient.done()
+    (served.folder / name).touch()
+    assert (await patient).status == (await cell.call()).status == "OK"
+    assert "began wait-late" not in served.events
+
+
+@pytest.mark.slow
+@needs.signals
+async def test_a_stuck_thread_does_not_keep_the_process_alive(way, tmp_path):
+    options = ["--drain-timeout=0.2"] if way in ("run", "workers") else []
+    with Served(way, APP, tmp_path, options=options, env={"DRAIN_TIMEOUT": "0.2"}) as served:
+        async with Cell(served, "web" if way == "uvicorn" else "native") as cell:
+            await leave_a_thread(cell, "wait")
+        assert served.stop() == 0
+    assert way == "grpclib" or served.log.count("Threaded.unary_unary still runs in its thread") == 1
+
+
+@pytest.mark.slow
+@needs.signals
+async def test_a_drain_waits_for_a_thread_whose_caller_has_left(way, tmp_path):
+    skip_grpclib(way)
+    with Served(way, "threaded:patient" if way == "uvicorn" else APP, tmp_path) as served:
+        async with Cell(served, "web" if way == "uvicorn" else "native") as cell:
+            await leave_a_thread(cell, "wait")
+        served.process.terminate()
+        await asyncio.sleep(1)
+        (tmp_path / "wait").touch()
+        assert served.process.wait(60) == 0
+    assert "ended wait" in served.events
