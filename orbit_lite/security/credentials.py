@@ -27,6 +27,7 @@ from orbit_lite._system.shell import shell_word
 from orbit_lite._system.tls import add_missing_roots
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
+from orbit_lite.rpc._decisions import decided
 from orbit_lite.rpc.tls import Sessions, _KnowsClients, _ServerCertificate, restrict_to_http2
 from orbit_lite.security._anchors import may_end_at_intermediate
 from orbit_lite.security._signing.tools import BACKDATED
@@ -222,7 +223,7 @@ class ClusterCredentials(_KnowsClients):
             return None
         if expiry(certificate) < time.time():  # it was valid when its session began
             raise AuthenticationError("the certificate has expired")
-        if self._is_revoked(certificate["serialNumber"]):
+        if decided(self._is_revoked(certificate["serialNumber"]), "is_revoked"):
             raise AuthenticationError("the certificate is revoked")
         try:
             identity = Identity.of_certificate(certificate) or self._listed(certificate)

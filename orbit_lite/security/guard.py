@@ -17,6 +17,7 @@ from orbit_lite._store.answers import without_holder
 from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, Status, UniqueViolation, quote
 from orbit_lite.model import Identity, NodeId, Prepare, Role, TransactionMessage
 from orbit_lite.rpc import CallContext, ServerCall, current_call
+from orbit_lite.rpc._decisions import decided
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.security.permissions import METHODS, Rules
@@ -107,10 +108,16 @@ class Guard:
                 "the caller's certificate was revoked, or is not of this cluster: `orbit-lite invite` gives a new one. "
                 "A node that was removed also needs an empty --data-dir",
             )
-        identity = self._authenticate(value[len(_BEARER) :].strip())
+        identity = self._owner_of(value[len(_BEARER) :].strip())
         if identity is None:
             raise self._denied(call, "the token is not valid")
         return identity
+
+    def _owner_of(self, token: str) -> Identity | None:
+        """Return the identity that a token stands for, or None if the token is not valid."""
+        if self._authenticate is None:
+            return None
+        return decided(self._authenticate(token), "authenticate") or None
 
     def _named(self, call: ServerCall[Any, Any], uri: object) -> Identity:
         """Return the identity of the client on whose behalf another node makes this call.
@@ -191,7 +198,7 @@ class Guard:
         return self._operator(token).name
 
     def _operator(self, token: str) -> Identity:
-        identity = self._authenticate(token) if token and self._authenticate is not None else None
+        identity = self._owner_of(token) if token else None
         if identity is None or Role.OPERATOR not in identity.roles:
             text = "the admin page needs the token of an operator: see security.tokens"
             raise self._forbidden("identity" if identity is None else "role", "admin page", text)

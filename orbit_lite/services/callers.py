@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.errors import AuthenticationError, ClusterError, Status, quote
@@ -17,6 +17,7 @@ from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
 from orbit_lite.model.messages import is_internal
 from orbit_lite.model.shards import split_shard
 from orbit_lite.rpc import CallContext, PermissionDenied, current_call
+from orbit_lite.rpc._decisions import decided
 from orbit_lite.rpc.context import current_identity
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
@@ -73,7 +74,7 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
     """
     if is_internal(request):
         check_node(current_call())
-    if allow is not None and (launcher := allow(request.reference.addressable_type, request.method)):
+    if allow is not None and (launcher := _ask_allow(allow, request.reference.addressable_type, request.method)):
         from orbit_lite._actors.idempotency import call_digest, reservation_id  # noqa: PLC0415  # Raft needs no actors
 
         id, *others = parse_arguments(request.arguments) or [None]
@@ -83,6 +84,17 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
             call_id = f"{reservation}:{digest}" if reservation else f"{call_id}.{digest}"
         return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
     return request
+
+
+def _ask_allow(allow: AllowCall, actor_type: str, method: str) -> str | None:
+    """Call `allow`, which a user may have written. Its False refuses the caller, and its True counts as None."""
+    result = allow(actor_type, method)
+    if isinstance(answer := cast(object, result), bool):
+        if answer:
+            return None
+        refusal = f"the caller may not call {quote(method)} of {quote(actor_type)}"
+        raise AuthenticationError(refusal, code=Status.PERMISSION_DENIED, metadata={EXECUTED_METADATA: "no"})
+    return decided(result, "allow")
 
 
 def _is_node(identity: Caller | None) -> bool:

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future
-from contextlib import AsyncContextDecorator, ContextDecorator
 from dataclasses import dataclass
-from functools import lru_cache
 from inspect import isawaitable
 from typing import Any
 
+from orbit_lite.rpc._decisions import is_final
 from orbit_lite.rpc.wire.errors import PermissionDenied
-
-#: What a function with `yield` returns, also behind `contextmanager` or `asynccontextmanager`. Its body has not run.
-_GENERATORS = Generator, AsyncGenerator, ContextDecorator, AsyncContextDecorator
 
 
 def run_guards(guards: Iterable[Callable[[Any], object]], call: object) -> PendingGuards | None:
@@ -70,7 +66,7 @@ def _must_wait_for(result: object) -> bool:
     if result is False:
         raise PermissionDenied("a guard has refused the call")
     kind: type = type(result)  # `isinstance` would evaluate a lazy object, such as Django's user
-    if _is_final(kind):
+    if is_final(kind):
         return False
     if isawaitable(result) or isinstance(result, Future):
         return True
@@ -78,9 +74,3 @@ def _must_wait_for(result: object) -> bool:
         f"a guard must not be a generator, whose body would never run, but it has returned {result!r}: "
         "remove its `yield`, or make it an interceptor"
     )
-
-
-@lru_cache(maxsize=64)
-def _is_final(kind: type) -> bool:
-    """Return whether a guard that returns an object of this class has run to its end."""
-    return not issubclass(kind, (Awaitable, Future, *_GENERATORS))

@@ -21,6 +21,7 @@ import logging
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import TypeVar
 
 from orbit_lite.converters import (
@@ -46,6 +47,7 @@ from orbit_lite.model import (
     Vote,
 )
 from orbit_lite.rpc import Deadline, InvalidArgument, current_deadline, deadline_scope, status_of
+from orbit_lite.rpc.server._guards import run_guards
 from orbit_lite.services.transactions._key_kinds import KindReader
 from orbit_lite.services.transactions.deduplication import DeduplicationWindow
 from orbit_proto.orbit.transactions import (
@@ -87,7 +89,7 @@ class OrbitTransactionService(TransactionServiceBase):
             text. By default, or if it returns None, the kind comes from the metadata that an orbit-lite sender adds. A
             key from any other sender is then a string.
         admit: gets the sender that a message names, and the message. Raises AuthenticationError if the caller may not
-            send the message in that sender's name.
+            send the message in that sender's name. As with a server's guard, False refuses, and it may be async.
         window_size: how many answers are remembered, so that a repeated message gets the same answer.
         window_age: seconds for which an answer is remembered.
     """
@@ -97,7 +99,7 @@ class OrbitTransactionService(TransactionServiceBase):
         node_id: NodeId,
         *,
         key_kinds: Callable[[str], KeyKind | None] = always_string,
-        admit: Callable[[NodeId, TransactionMessage], None] = lambda *_: None,
+        admit: Callable[[NodeId, TransactionMessage], object] = lambda *_: None,
         window_size: int = WINDOW_SIZE,
         window_age: float = WINDOW_AGE,
         clock: Callable[[], float] = time.monotonic,
@@ -137,6 +139,11 @@ class OrbitTransactionService(TransactionServiceBase):
         """Return the tasks that are handling messages. The server cancels them when it stops; see `Servable`."""
         return self._window.tasks
 
+    async def _check_sender(self, sender: NodeId, message: TransactionMessage) -> None:
+        """Run `admit` as a guard. Raises OrbitError if it refuses the message."""
+        if (pending := run_guards([partial(self._admit, sender)], message)) is not None:
+            await pending.wait()
+
     # ------------------------------------------------------------ the four methods
 
     async def send_transaction_message(
@@ -148,7 +155,7 @@ class OrbitTransactionService(TransactionServiceBase):
         sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
         target = reference_in(state, "target_actor", self._kinds.assumed)
         message = required(state, "message", self._message)
-        self._admit(sender, message)
+        await self._check_sender(sender, message)
         [target], message = self._kinds.restore([target], message)
         started = self._clock()
         with deadline_scope(_limit(request.timeout_ms)):
@@ -167,7 +174,7 @@ class OrbitTransactionService(TransactionServiceBase):
         if len(named) > MAX_TARGETS:
             raise InvalidArgument(f"targets: {len(named)} of them, at most {MAX_TARGETS} are taken at once")
         message = required(state, "message", self._message)
-        self._admit(sender, message)
+        await self._check_sender(sender, message)
         targets, message = self._kinds.restore(named, message)
         with deadline_scope(_limit(request.timeout_ms)):
             failures = await for_each(targets, lambda target: self._handle(target, message, sender), BROADCAST_AT_ONCE)
