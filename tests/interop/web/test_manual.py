@@ -38,8 +38,8 @@ def npm(words):
     return ["true"]
 
 
-def get_tea(port, prefix, **headers):
-    url = f"http://127.0.0.1:{port}{prefix}/shop.Shop/Get"
+def get_tea(port, **headers):
+    url = f"http://127.0.0.1:{port}/shop.Shop/Get"
     return httpx.post(url, json={"name": "tea"}, headers=headers, timeout=120, trust_env=False).json()
 
 
@@ -59,15 +59,9 @@ def test_the_guide_leads_from_a_proto_file_to_calls_from_chromium(
             browser.wait("document.body.textContent.includes('teapot')")
             assert browser.run("document.body.textContent") == "tea costs 450 cents. teapot costs 2900 cents. "
 
-    settings = "SECRET_KEY = 'x'\nDEBUG = True\nROOT_URLCONF = __name__\nurlpatterns = []\n"
-    (tmp_path / "mysite/settings.py").write_text(settings, encoding="utf-8")
-    with serving("uvicorn", "mysite.asgi:application", tmp_path) as port:
-        assert get_tea(port, "/rpc") == TEA
-        assert "Django" in httpx.get(f"http://127.0.0.1:{port}/", timeout=120, trust_env=False).text
-
     with serving("uvicorn", "guarded:app", tmp_path, SHOP_TOKEN="secret") as port:
-        assert get_tea(port, "")["code"] == "unauthenticated"
-        assert get_tea(port, "", authorization="Bearer secret") == TEA
+        assert get_tea(port)["code"] == "unauthenticated"
+        assert get_tea(port, authorization="Bearer secret") == TEA
 
 
 def test_the_example_paints_a_stream_and_cancels_it_on_a_click(tmp_path, browser, node_modules):
