@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -108,7 +109,13 @@ def _find_protoc() -> list[str]:
         return [sys.executable, "-m", "grpc_tools.protoc"]
     if program := shutil.which("protoc"):
         return [os.path.abspath(program)]
-    raise ToolsMissing("the compiler for .proto files is not installed: found neither grpc_tools, nor protoc on PATH")
+    problem = "the compiler for .proto files is not installed: found neither grpc_tools, nor protoc on PATH"
+    if sysconfig.get_config_var("Py_GIL_DISABLED") or sys.implementation.name != "cpython":
+        raise ToolsMissing(
+            f"{problem}. grpcio-tools has no wheel for this Python, so install the system's protoc: "
+            "`apt install protobuf-compiler libprotobuf-dev`, `brew install protobuf` or `winget install protobuf`"
+        )
+    raise ToolsMissing(f'{problem}: python -m pip install "orbit-lite[generate]"')
 
 
 def _find(source: str, include: Sequence[Path]) -> str:

@@ -87,7 +87,7 @@ def generate(
         else:
             raise click.UsageError("Missing argument 'FILE...', or the option --descriptor-set.")
     except protoc.ToolsMissing as error:
-        raise click.ClickException(f'{error}: python -m pip install "orbit-lite[generate]"') from error
+        raise click.ClickException(str(error)) from error
     warn(*generated.warnings)
     files = generated.files
     changes = {path: state for path in sorted(files) if (state := protoc.state_of(out / path, files[path]))}

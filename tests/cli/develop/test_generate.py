@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import sys
+import sysconfig
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -209,13 +210,17 @@ def test_a_missing_file_is_named(orbit: Orbit, protos: Path) -> None:
     assert told.err.startswith("error: no file 'shopp.proto' here or in ")
 
 
-def test_without_the_extra_the_error_says_how_to_install_it(orbit: Orbit, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_free_threaded", [False, True])
+def test_without_protoc_the_error_says_how_this_python_gets_it(orbit, monkeypatch, is_free_threaded):
+    monkeypatch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", int(is_free_threaded))
     monkeypatch.setattr(protoc, "find_spec", lambda name: None)
     monkeypatch.setenv("PATH", "")
     told = orbit("generate", "-o", "out", "shop.proto")
     assert told.status == 1
     assert "grpc_tools, " in told.err
-    assert 'python -m pip install "orbit-lite[generate]"' in told.err
+    has_wheel = sys.implementation.name == "cpython" and not is_free_threaded
+    assert ('python -m pip install "orbit-lite[generate]"' in told.err) is has_wheel
+    assert ("the system's protoc" in told.err) is not has_wheel
 
 
 def test_a_module_that_only_has_stubs_gets_their_base_too() -> None:
