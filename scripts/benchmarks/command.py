@@ -56,6 +56,7 @@ from benchmarks.network.startup import startup
 from benchmarks.network.stream import stream
 from benchmarks.network.table import table
 from benchmarks.network.telemetry import telemetry
+from benchmarks.network.threads import in_threads
 from benchmarks.network.tls import tls
 from benchmarks.network.unary import payload, unary
 from benchmarks.operations.data import data
@@ -74,6 +75,7 @@ SCENARIOS = {
     "payload": payload,
     "table": table,
     "drop-in": drop_in,
+    "threads": in_threads,
     "stream": stream,
     "slow-streams": slow_streams,
     "transport": transport,

@@ -160,6 +160,7 @@ CALLS = (
 PEER = {
     "codec": "protobuf upb",
     "drop-in": "grpcio",
+    "threads": "grpcio",
     "raft": "etcd",
     "distance": "etcd",
     "etcd": "python-etcd3",

@@ -29,6 +29,7 @@ CONTENDERS = {
     "grpcio": ("benchmarks.network.grpcio_side", "SyncServer", "SyncClient"),
     "orbit-lite table": ("benchmarks.network.table_side", "OrbitServer", "OrbitClient"),
     "grpc.aio table": ("benchmarks.network.table_side", "AioServer", "AioClient"),
+    "in_thread": ("benchmarks.network.threads_side", "ThreadServer", "SyncClient"),
     "put": ("benchmarks.cluster.raft_side", "", "PutClient"),
     "asyncio echo": ("benchmarks.network.echo_side", "EchoServer", "EchoClient"),
 }

@@ -14,7 +14,7 @@ from benchmarks import expectations, headline
 from benchmarks.actors import actors, durable, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT
 from benchmarks.cluster import containers, distance, failover, raft
-from benchmarks.network import costs, first_reply, plain_http, pythons, telemetry, tls
+from benchmarks.network import costs, first_reply, plain_http, pythons, telemetry, threads, tls
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import against, times
@@ -84,6 +84,16 @@ TABLES = {
             quotient=times(plain_http.SCENARIO, case, "cpu_us", theirs=plain_http.THEIRS),
         )
         for case in (*plain_http.SERVERS, plain_http.CLIENT)
+    ),
+    "threads": tuple(
+        Figure(
+            f"server CPU, {case} ÷ {threads.THEIRS}",
+            threads.SCENARIO,
+            case,
+            "server_us",
+            quotient=times(threads.SCENARIO, case, "server_us", theirs=threads.THEIRS),
+        )
+        for case in threads.CASES
     ),
     COSTS: (Figure("", costs.SCENARIO, costs.case(costs.APIS[0], costs.SIZED[0], costs.SMALL), "cpu_us"),),
     "overhead": (

@@ -21,7 +21,7 @@ from benchmarks.actors import (
     workflows,
 )
 from benchmarks.cluster import backlog, containers, distance, failover, join
-from benchmarks.network import balancing, costs, drop_in, first_reply, links, plain_http, slow_streams, table
+from benchmarks.network import balancing, costs, drop_in, first_reply, links, plain_http, slow_streams, table, threads
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following, listing
@@ -309,6 +309,9 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("cost of a call, 1 to 1,000 connections", growth("connection"), 1.2, more=False)
     yield from _large_message_targets()
     yield from _drop_in_targets()
+    for case in threads.CASES:
+        cpu = times(threads.SCENARIO, case, "server_us", theirs=threads.THEIRS)
+        yield Target(f"server CPU of a tiny call in a thread, {case}, against grpcio", cpu, 1, more=False)
     alone, many = (times("raft", f"{count} in flight", theirs="etcd") for count in (1, 64))
     yield Target("put into three nodes, 1 in flight, against etcd", alone, 0.5)
     yield Target("puts into three nodes, 64 in flight, against etcd", many, 0.25, 0.5)

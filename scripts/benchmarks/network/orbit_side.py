@@ -45,9 +45,11 @@ class Connections(ConnectionServiceBase):
 
 
 class OrbitServer(BenchServer):
+    services: tuple[type, ...] = Health, Transactions, Connections
+
     async def start(self, streams: int | None) -> int:
         config = ServerConfig() if streams is None else ServerConfig(max_concurrent_streams=streams)
-        self.server = Server([Health(), Transactions(), Connections()], config=config)
+        self.server = Server([service() for service in self.services], config=config)
         await self.server.start(HOST, 0, ssl=credentials("server"))
         port = self.server.port
         if port is None:
