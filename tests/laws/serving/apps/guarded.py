@@ -8,8 +8,9 @@ from contextvars import ContextVar
 
 from probe import Note, Probe, record
 
-from orbit_lite.rpc import ServerApp, Unauthenticated, current_call
+from orbit_lite.rpc import PermissionDenied, ServerApp, Unauthenticated, current_call
 from orbit_lite.rpc.server._on_grpclib import for_both_servers
+from orbit_lite.services import GrpcHealthService
 
 user = ContextVar("user", default="nobody")
 threads = ThreadPoolExecutor(1)
@@ -140,9 +141,15 @@ class Shortened(Guarded):
         return b"shortened"
 
 
+class PrivateHealth(GrpcHealthService):
+    def __guard__(self, call):
+        raise PermissionDenied("health is private")
+
+
 def guard(call):
     return FORMS[call.metadata.get("server")](call)
 
 
 app = ServerApp([Guarded(), Scopes(), *[Shortened(form) for form in FORMS if form]], guard=guard)
 with_async_def = ServerApp([Guarded()], guard=coroutine)
+with_private_health = ServerApp([PrivateHealth()])
