@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import socket
-from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from urllib.parse import unquote
 
 from orbit_lite._system import unix_family
-from orbit_lite._system.sockets import CAN_REUSE_PORT, hold_port
+from orbit_lite._system.sockets import CAN_REUSE_PORT, bind_all, hold_port
 from orbit_lite._text import ip_of
 from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._interfaces import LocalConnectionType
@@ -73,17 +72,4 @@ def bind(address: str, *, reuse_port: bool) -> list[socket.socket]:
     port, reuse_port = int(port_text or 0), reuse_port and CAN_REUSE_PORT
     is_any = host in ("::", "0.0.0.0")  # noqa: S104  # in gRPC, each means both
     found = socket.getaddrinfo(None if is_any else host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    bound = []
-    with ExitStack() as undo:
-        for family, _, _, _, (ip, _, *scope) in dict.fromkeys(found):
-            try:
-                where = (ip, port, *scope)
-                bound.append(undo.enter_context(hold_port(family, where, reuse_port=reuse_port)))
-                port = bound[0].getsockname()[1]
-            except OSError as error:
-                if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # a host may lack IPv6
-                    raise
-        undo.pop_all()
-    if not bound:
-        raise OSError("this machine does not have that address")
-    return bound
+    return bind_all(found, port, partial(hold_port, reuse_port=reuse_port))
