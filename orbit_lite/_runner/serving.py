@@ -25,7 +25,7 @@ from orbit_lite._system.listening import create_server
 from orbit_lite.background import Tasks, create_task
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc import Server, ServerApp, Unauthenticated
-from orbit_lite.rpc.server._app import is_health
+from orbit_lite.rpc.method import is_health
 from orbit_lite.rpc.server._http1.port import HttpPort
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.health import GrpcHealthService, HealthState, ServingStatus

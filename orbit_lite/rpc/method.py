@@ -116,3 +116,8 @@ method_of: Callable[[str, CardinalityLike, type, type], Method] = _remembered
 
 
 _lazy.offer(__name__)
+
+
+def is_health(path: str) -> bool:
+    """Return whether a method belongs to gRPC's health service."""
+    return path.startswith("/grpc.health.v1.Health/")

@@ -9,6 +9,7 @@ from typing import Any
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.interceptors import Interceptor
+from orbit_lite.rpc.method import is_health
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.routes import Guard, Servable
 from orbit_lite.rpc.tracing import CallTracing
@@ -56,11 +57,6 @@ def server_arguments(app: ServerApp, **given: Any) -> list[Any]:
             raise ConfigurationError(f"the ServerApp has `{name}`, too: pass dataclasses.replace(app, {name}=...)")
         given[name] = value
     return list(given.values())
-
-
-def is_health(path: str) -> bool:
-    """Return whether a method belongs to gRPC's health service."""
-    return path.startswith("/grpc.health.v1.Health/")
 
 
 def _except_health(function: Callable[[Any], Any], instead: object) -> Callable[[Any], Any]:
