@@ -45,6 +45,7 @@ from benchmarks.network.codec import codec
 from benchmarks.network.drop_in import drop_in
 from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
+from benchmarks.network.http_port import http_port
 from benchmarks.network.links import links
 from benchmarks.network.memory import memory
 from benchmarks.network.plain_http import plain_http
@@ -80,6 +81,7 @@ SCENARIOS = {
     "slow-streams": slow_streams,
     "transport": transport,
     "plain-http": plain_http,
+    "http-port": http_port,
     "links": links,
     "memory": memory,
     "scaling": scaling,

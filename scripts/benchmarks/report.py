@@ -55,6 +55,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "transport": (("per_cpu_s", "per CPU second", 0), ("calls_per_s", "calls or messages/s", 0)),
     "plain-http": (("cpu_us", "CPU µs", 0),),
+    "http-port": (("p50_us", "median µs", 0),),
     "links": (("ms", "ms", 0),),
     "memory": (("kb", "KB each", 1),),
     "balancing": (
@@ -195,6 +196,7 @@ ALONE = {
     "records",
     "rows",
     "run",
+    "http-port",
     "runs",
     "steps",
     "burst",

@@ -21,7 +21,18 @@ from benchmarks.actors import (
     workflows,
 )
 from benchmarks.cluster import backlog, containers, distance, failover, join
-from benchmarks.network import balancing, costs, drop_in, first_reply, links, plain_http, slow_streams, table, threads
+from benchmarks.network import (
+    balancing,
+    costs,
+    drop_in,
+    first_reply,
+    http_port,
+    links,
+    plain_http,
+    slow_streams,
+    table,
+    threads,
+)
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following, listing
@@ -126,6 +137,9 @@ def _plain_http_targets() -> Iterator[Target]:
         bounds = (1.1, 0.8) if "JSON" in case else (0.9, 0.5 if case == plain_http.CLIENT else 0.6)
         cpu = times(plain_http.SCENARIO, case, "cpu_us", theirs=plain_http.THEIRS)
         yield Target(f"CPU of a call over plain HTTP, against connectrpc: {case}", cpu, *bounds, more=False)
+    for case in http_port.COMMANDS:
+        median = against(http_port.SCENARIO, case, http_port.UVICORN, "p50_us")
+        yield Target(f"median of one caller of {case}, against {http_port.UVICORN}", median, 1.3, more=False)
 
 
 def _stream_targets() -> Iterator[Target]:
