@@ -63,6 +63,11 @@ async def test_exactly_the_marked_parts_fail_and_say_what_they_lack(lacking, tmp
     await check_column([sys.executable, PROGRAM], lacking, tmp_path)
 
 
+def test_servers_can_be_imported_without_mmap():
+    program = "import sys; sys.modules['mmap'] = None; from orbit_lite.rpc import AsgiServer, Server"
+    assert subprocess.call([sys.executable, "-c", program]) == 0
+
+
 @pytest.mark.skipif("ORBIT_FROZEN" not in os.environ, reason="`nox -s frozen` builds the program")
 async def test_the_parts_work_when_pyinstaller_has_frozen_them(tmp_path):
     await check_column([os.environ["ORBIT_FROZEN"]], "a Python to start", tmp_path)
