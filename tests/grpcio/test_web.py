@@ -164,6 +164,19 @@ async def test_a_retry_policy_applies(api, host, shop):
     assert await use(api.insecure_channel(host.url, [("grpc.service_config", json.dumps(config))]), "tea") == "tea"
 
 
+@pytest.mark.parametrize(("shape", "path"), [("unary_unary", CALL), ("unary_stream", LIST)])
+async def test_wait_for_ready_outlasts_a_server_that_has_left_since_the_last_call(shop, reserve_port, shape, path):
+    port = reserve_port()
+    options = [("grpc.max_reconnect_backoff_ms", 100)]
+    async with grpc.aio.insecure_channel(f"grpc-web+http://127.0.0.1:{port}/rpc", options) as channel:
+        async with hosted(mounted(shop), port=port):
+            await channel.unary_unary(CALL)(b"")
+        call = getattr(channel, shape)(path)(b"", wait_for_ready=True)
+        await until(lambda: call.done() or channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE)
+        async with hosted(mounted(shop), port=port):
+            assert await call.code() is grpc.StatusCode.OK
+
+
 @each_api
 async def test_a_secure_channel_sends_call_credentials(api, secure_host, shop, authority):
     channel = api.secure_channel(secure_host.url, grpc.ssl_channel_credentials(authority.roots.read_bytes()))

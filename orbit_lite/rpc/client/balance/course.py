@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
 from orbit_lite.rpc.client.balance.attempts import Hedges
 from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -66,6 +66,18 @@ class Course(Attempts[PooledChannel]):
 
     def count_retry(self) -> None:
         self.plan.group.counts["retries"] += 1
+
+    def _delay_after(self, error: OrbitError) -> float | None:
+        """Let a call with `wait_for_ready` go on waiting if it has found its gRPC-Web endpoint down.
+
+        Such an endpoint keeps no socket open, so it counts as ready until a call fails to connect.
+        """
+        if self.plan.rules.wait_for_ready and self.channel is not None and isinstance(error, ConnectError):
+            member = self.tried[-1]
+            if error.retryable and not member.is_ready and member.pooled.endpoint.web_prefix is not None:
+                self.count -= 1  # nothing was sent
+                return 0.0
+        return super()._delay_after(error)
 
     async def first_channel(self) -> PooledChannel:
         """Pick an endpoint for a call's first attempt, and return the channel to it.
