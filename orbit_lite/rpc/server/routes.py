@@ -12,7 +12,7 @@ from grpclib.const import Handler
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.fast import FAST
 from orbit_lite.rpc.method import Method
-from orbit_lite.rpc.server._threads.services import handler_of
+from orbit_lite.rpc.server._def_handlers import handler_of
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.shortcut import Shortcut
 

@@ -42,11 +42,11 @@ from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
-from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.method import Method, is_health
 from orbit_lite.rpc.rpc_config import ServerConfig
-from orbit_lite.rpc.server._app import ServerApp, is_health, server_arguments
+from orbit_lite.rpc.server._app import ServerApp, server_arguments
+from orbit_lite.rpc.server._def_handlers import ServerThreads, advise
 from orbit_lite.rpc.server._guards import run_guards
-from orbit_lite.rpc.server._threads.services import ServerThreads, advise
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import _log_late, status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
