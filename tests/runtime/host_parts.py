@@ -74,6 +74,18 @@ async def orbitclient():
             pass
 
 
+async def handlers():
+    class InThread(HealthBase):
+        @orbit.rpc.in_thread
+        def check(self, request):
+            return HealthCheckResponse(status=1)
+
+    async with orbit.Server([InThread()]) as server:
+        await server.start("127.0.0.1", 0)
+        async with orbit.Channel("127.0.0.1", server.port) as channel:
+            await check(channel)
+
+
 def blocking():
     with orbit.BlockingClient() as client, orbit.BlockingChannel("localhost", PORT) as channel:
         assert client.actor("Bell", "a").invoke("ring")
@@ -109,7 +121,7 @@ async def shards():
 
 os.environ["ORBIT_ENDPOINT"] = f"http://localhost:{PORT}"
 errors = {}
-for part in (channels, tls, compression, reflection, orbitclient, blocking, raft, orbitnode, admin, shards):
+for part in (channels, tls, compression, reflection, orbitclient, handlers, blocking, raft, orbitnode, admin, shards):
     try:
         errors[part.__name__] = part() if part is blocking else asyncio.run(part())
     except ModuleNotFoundError if LACKING == "sqlite3" else orbit.ConfigurationError as error:  # noqa: B030
