@@ -45,7 +45,7 @@ class Wrong(TillBase):
     @in_thread
     def up(self, line_iterator: Iterator[Line]) -> Line: return Line()  # wrong
     @in_thread
-    def both(self, line_iterator: Iterator[Total]) -> Iterator[Total]: yield Total()  # wrong
+    def both(self, line_iterator: Iterator[Line]) -> Iterator[Line]: yield Line()  # wrong
 """
 
 

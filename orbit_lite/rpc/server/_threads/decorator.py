@@ -7,7 +7,7 @@ import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from functools import cache, wraps
 from types import CoroutineType
-from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, overload
 
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.rpc_config import ServerConfig
@@ -16,19 +16,14 @@ from orbit_lite.rpc.server._threads.pool import ThreadPool
 from orbit_lite.rpc.server.call import ServerCall
 
 P = ParamSpec("P")
-S = TypeVar("S")
-Q = TypeVar("Q")
 R = TypeVar("R")
 
 
+# For a stream of requests, only `...` satisfies both mypy and pyright: no type can keep the name of the parameter.
 @overload
-def in_thread(
-    method: Callable[[S, Iterator[Q]], Iterable[R]],
-) -> Callable[Concatenate[S, AsyncIterator[Q], ...], AsyncIterator[R]]: ...
+def in_thread(method: Callable[[Any, Iterator[Any]], Iterable[R]]) -> Callable[..., AsyncIterator[R]]: ...
 @overload
-def in_thread(
-    method: Callable[[S, Iterator[Q]], R],
-) -> Callable[Concatenate[S, AsyncIterator[Q], ...], CoroutineType[Any, Any, R]]: ...
+def in_thread(method: Callable[[Any, Iterator[Any]], R]) -> Callable[..., CoroutineType[Any, Any, R]]: ...
 @overload
 def in_thread(method: Callable[P, Iterable[R]]) -> Callable[P, AsyncIterator[R]]: ...
 @overload
