@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from inspect import isawaitable
@@ -13,7 +13,7 @@ from orbit_lite.rpc._decisions import is_final
 from orbit_lite.rpc.wire.errors import PermissionDenied
 
 
-def run_guards(guards: Iterable[Callable[[Any], object]], call: object) -> PendingGuards | None:
+def run_guards(guards: Sequence[Callable[[Any], object]], call: object) -> PendingGuards | None:
     """Run guards in order, until a guard has to wait. Return None if all have admitted the call.
 
     This is no coroutine, since most guards never wait, and a shortcut cannot wait.
@@ -22,11 +22,10 @@ def run_guards(guards: Iterable[Callable[[Any], object]], call: object) -> Pendi
         PermissionDenied: a guard has returned False.
         TypeError: a guard is a generator.
     """
-    remaining = iter(guards)
-    for guard in remaining:
+    for guard in guards:
         result = guard(call)
         if result is not None and result is not True and _must_wait_for(result):
-            return PendingGuards(result, remaining, call)
+            return PendingGuards(result, guards[guards.index(guard) + 1 :], call)
     return None
 
 
@@ -41,7 +40,7 @@ class PendingGuards:
     """
 
     result: Any
-    remaining: Iterator[Callable[[Any], object]]
+    remaining: Sequence[Callable[[Any], object]]
     call: object
 
     async def wait(self) -> None:

@@ -245,7 +245,7 @@ class ServerCall(Generic[Q, R]):
                 head.user_agent,
                 ref(self),
                 self.caller,
-                self.asgi_scope,
+                getattr(self.stream.h2, "asgi_scope", None),  # as `asgi_scope`, without the cost of a property
             )
         return context
 

@@ -11,6 +11,7 @@ from tests.laws.serving.apps.probe import Note
 from tests.laws.serving.callers import UNARY, Cell, http_request
 
 APP = "guarded:app"
+SLOW_WAYS = {"run", "workers"}
 DECIDING = ["plain", "coroutine", "forgotten await", "old coroutine", "awaitable", "task", "thread"]
 GENERATORS = ["generator", "async generator", "awaited generator", "context manager", "interceptor"]
 STATUSES = {"raise": "UNAUTHENTICATED", "False": "PERMISSION_DENIED", "crash": "UNKNOWN"}
