@@ -504,6 +504,7 @@ def test_reload_serves_an_app_dir_once_its_missing_package_has_appeared(run, tmp
     (tmp_path / "away").rename(tmp_path / "src/till_proto")  # its files keep their old times
     assert command.ready().do("") == "done"
     shutil.rmtree(tmp_path / "src/till_proto")
+    (tmp_path / "src/till.py").touch()  # the watcher may not have seen the package yet
     command.logs("starts again when")
     assert main(["generate", "-I", str(tmp_path), "-o", f"{tmp_path}/src/till_proto", f"{tmp_path}/till.proto"]) == 0
     assert command.ready().do("") == "done"
