@@ -11,24 +11,27 @@ class once (plan.py) and compiles two straight-line functions for it (encoder.py
 does no input or output, except that `orbit_lite.codec.extensions.options_of` reads a generated package's descriptors.
 """
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
 from orbit_lite import _lazy
-from orbit_lite.codec.binary import decode, decoder_of, encode, encoder_of
-from orbit_lite.codec.errors import CodecLimits, DecodeError, EncodeError
-from orbit_lite.codec.message import Message
-from orbit_lite.codec.stub import ServiceStub
 
-__all__ = [
-    "CodecLimits",
-    "DecodeError",
-    "EncodeError",
-    "Message",
-    "ServiceStub",
-    "decode",
-    "decoder_of",
-    "encode",
-    "encoder_of",
-]
+if TYPE_CHECKING:
+    from orbit_lite.codec.binary import decode as decode
+    from orbit_lite.codec.binary import decoder_of as decoder_of
+    from orbit_lite.codec.binary import encode as encode
+    from orbit_lite.codec.binary import encoder_of as encoder_of
+    from orbit_lite.codec.errors import CodecLimits as CodecLimits
+    from orbit_lite.codec.errors import DecodeError as DecodeError
+    from orbit_lite.codec.errors import EncodeError as EncodeError
+    from orbit_lite.codec.message import Message as Message
+    from orbit_lite.codec.stub import ServiceStub as ServiceStub
 
-_lazy.offer(__name__)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.codec.binary": "decode decoder_of encode encoder_of",
+        "orbit_lite.codec.errors": "CodecLimits DecodeError EncodeError",
+        "orbit_lite.codec.message": "Message",
+        "orbit_lite.codec.stub": "ServiceStub",
+    },
+)

@@ -9,37 +9,43 @@
 The client fails over between members, renews its token, and resumes watches. It needs no node.
 """
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
-from orbit_lite.errors import LeaseExpired
-from orbit_lite.etcd.client import Etcd
-from orbit_lite.etcd.errors import Compacted
-from orbit_lite.etcd.etcd_config import EtcdConfig
-from orbit_lite.etcd.lease import Lease
-from orbit_lite.etcd.lock import Lock
-from orbit_lite.etcd.mirror import Mirror
-from orbit_lite.etcd.txn import Condition, Delete, Get, Key, Operation, Put, TxnResult
-from orbit_lite.etcd.values import Event, KeyValue, MemberStatus, Snapshot
-from orbit_lite.etcd.watch import Watch
+from orbit_lite import _lazy
 
-__all__ = [
-    "Compacted",
-    "Condition",
-    "Delete",
-    "Etcd",
-    "EtcdConfig",
-    "Event",
-    "Get",
-    "Key",
-    "KeyValue",
-    "Lease",
-    "LeaseExpired",
-    "Lock",
-    "MemberStatus",
-    "Mirror",
-    "Operation",
-    "Put",
-    "Snapshot",
-    "TxnResult",
-    "Watch",
-]
+if TYPE_CHECKING:
+    from orbit_lite.errors import LeaseExpired as LeaseExpired
+    from orbit_lite.etcd.client import Etcd as Etcd
+    from orbit_lite.etcd.errors import Compacted as Compacted
+    from orbit_lite.etcd.etcd_config import EtcdConfig as EtcdConfig
+    from orbit_lite.etcd.lease import Lease as Lease
+    from orbit_lite.etcd.lock import Lock as Lock
+    from orbit_lite.etcd.mirror import Mirror as Mirror
+    from orbit_lite.etcd.txn import Condition as Condition
+    from orbit_lite.etcd.txn import Delete as Delete
+    from orbit_lite.etcd.txn import Get as Get
+    from orbit_lite.etcd.txn import Key as Key
+    from orbit_lite.etcd.txn import Operation as Operation
+    from orbit_lite.etcd.txn import Put as Put
+    from orbit_lite.etcd.txn import TxnResult as TxnResult
+    from orbit_lite.etcd.values import Event as Event
+    from orbit_lite.etcd.values import KeyValue as KeyValue
+    from orbit_lite.etcd.values import MemberStatus as MemberStatus
+    from orbit_lite.etcd.values import Snapshot as Snapshot
+    from orbit_lite.etcd.watch import Watch as Watch
+
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.errors": "LeaseExpired",
+        "orbit_lite.etcd.client": "Etcd",
+        "orbit_lite.etcd.errors": "Compacted",
+        "orbit_lite.etcd.etcd_config": "EtcdConfig",
+        "orbit_lite.etcd.lease": "Lease",
+        "orbit_lite.etcd.lock": "Lock",
+        "orbit_lite.etcd.mirror": "Mirror",
+        "orbit_lite.etcd.txn": "Condition Delete Get Key Operation Put TxnResult",
+        "orbit_lite.etcd.values": "Event KeyValue MemberStatus Snapshot",
+        "orbit_lite.etcd.watch": "Watch",
+    },
+)

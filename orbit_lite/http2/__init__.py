@@ -1,22 +1,26 @@
 """HTTP/2 (RFC 9113) without sockets, clocks or tasks: bytes in, events and bytes out. It does not depend on gRPC."""
 
+from typing import TYPE_CHECKING
+
 from orbit_lite import _lazy
-from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
-from orbit_lite.http2.errors import ErrorCode, LocalProtocolError
-from orbit_lite.http2.fields import Fields, HeaderBlock
-from orbit_lite.http2.http2_config import Http2Config
-from orbit_lite.http2.reading import FrameReader
 
-__all__ = [
-    "LAST_STREAM_ID",
-    "Connection",
-    "ErrorCode",
-    "Fields",
-    "FrameReader",
-    "HeaderBlock",
-    "Http2Config",
-    "LocalProtocolError",
-]
+if TYPE_CHECKING:
+    from orbit_lite.http2.connection import LAST_STREAM_ID as LAST_STREAM_ID
+    from orbit_lite.http2.connection import Connection as Connection
+    from orbit_lite.http2.errors import ErrorCode as ErrorCode
+    from orbit_lite.http2.errors import LocalProtocolError as LocalProtocolError
+    from orbit_lite.http2.fields import Fields as Fields
+    from orbit_lite.http2.fields import HeaderBlock as HeaderBlock
+    from orbit_lite.http2.http2_config import Http2Config as Http2Config
+    from orbit_lite.http2.reading import FrameReader as FrameReader
 
-
-_lazy.offer(__name__)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.http2.connection": "LAST_STREAM_ID Connection",
+        "orbit_lite.http2.errors": "ErrorCode LocalProtocolError",
+        "orbit_lite.http2.fields": "Fields HeaderBlock",
+        "orbit_lite.http2.http2_config": "Http2Config",
+        "orbit_lite.http2.reading": "FrameReader",
+    },
+)

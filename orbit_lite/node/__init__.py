@@ -1,25 +1,29 @@
 """Assembles all parts into a node, with its settings, startup and shutdown, and provides the cluster client."""
 
+from typing import TYPE_CHECKING
+
 from orbit_lite import _lazy
-from orbit_lite._client.client import OrbitClient
-from orbit_lite.node._local import NodeState
-from orbit_lite.node.node import OrbitNode
-from orbit_lite.node.parts import DrainReport, StepResult
-from orbit_lite.node.settings.loading import LoadedConfig, Reload, load_config, reloadable
-from orbit_lite.node.settings.node_config import NodeConfig
 
-__all__ = [
-    "DrainReport",
-    "LoadedConfig",
-    "NodeConfig",
-    "NodeState",
-    "OrbitClient",
-    "OrbitNode",
-    "Reload",
-    "StepResult",
-    "load_config",
-    "reloadable",
-]
+if TYPE_CHECKING:
+    from orbit_lite._client.client import OrbitClient as OrbitClient
+    from orbit_lite.node._local import NodeState as NodeState
+    from orbit_lite.node.node import OrbitNode as OrbitNode
+    from orbit_lite.node.parts import DrainReport as DrainReport
+    from orbit_lite.node.parts import StepResult as StepResult
+    from orbit_lite.node.settings.loading import LoadedConfig as LoadedConfig
+    from orbit_lite.node.settings.loading import Reload as Reload
+    from orbit_lite.node.settings.loading import load_config as load_config
+    from orbit_lite.node.settings.loading import reloadable as reloadable
+    from orbit_lite.node.settings.node_config import NodeConfig as NodeConfig
 
-
-_lazy.offer(__name__)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite._client.client": "OrbitClient",
+        "orbit_lite.node._local": "NodeState",
+        "orbit_lite.node.node": "OrbitNode",
+        "orbit_lite.node.parts": "DrainReport StepResult",
+        "orbit_lite.node.settings.loading": "LoadedConfig Reload load_config reloadable",
+        "orbit_lite.node.settings.node_config": "NodeConfig",
+    },
+)

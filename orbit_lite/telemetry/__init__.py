@@ -1,42 +1,29 @@
 """Logs and metrics."""
 
-from __future__ import annotations
-
-import logging
 from typing import TYPE_CHECKING
 
 from orbit_lite import _lazy
-from orbit_lite.telemetry.logs import (
-    JsonFormatter,
-    LastResort,
-    RepeatFilter,
-    TextFormatter,
-    change_level,
-    configure_logging,
-)
-from orbit_lite.telemetry.metrics import GRPC, OTHER_METHOD, CallStats, Histogram, MethodStats, Sample
 
 if TYPE_CHECKING:
-    from orbit_lite.telemetry.exposition import Exposition, expose
+    from orbit_lite.telemetry.exposition import Exposition as Exposition
+    from orbit_lite.telemetry.exposition import expose as expose
+    from orbit_lite.telemetry.logs import JsonFormatter as JsonFormatter
+    from orbit_lite.telemetry.logs import RepeatFilter as RepeatFilter
+    from orbit_lite.telemetry.logs import TextFormatter as TextFormatter
+    from orbit_lite.telemetry.logs import change_level as change_level
+    from orbit_lite.telemetry.logs import configure_logging as configure_logging
+    from orbit_lite.telemetry.metrics import GRPC as GRPC
+    from orbit_lite.telemetry.metrics import OTHER_METHOD as OTHER_METHOD
+    from orbit_lite.telemetry.metrics import CallStats as CallStats
+    from orbit_lite.telemetry.metrics import Histogram as Histogram
+    from orbit_lite.telemetry.metrics import MethodStats as MethodStats
+    from orbit_lite.telemetry.metrics import Sample as Sample
 
-__all__ = [
-    "GRPC",
-    "OTHER_METHOD",
-    "CallStats",
-    "Exposition",
-    "Histogram",
-    "JsonFormatter",
-    "MethodStats",
-    "RepeatFilter",
-    "Sample",
-    "TextFormatter",
-    "change_level",
-    "configure_logging",
-    "expose",
-]
-
-logging.getLogger("orbit_lite").addHandler(LastResort())
-if not logging.getLogger("hpack").level:
-    logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens
-
-_lazy.offer(__name__, {"orbit_lite.telemetry.exposition": "Exposition expose"})
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.telemetry.exposition": "Exposition expose",
+        "orbit_lite.telemetry.logs": "JsonFormatter RepeatFilter TextFormatter change_level configure_logging",
+        "orbit_lite.telemetry.metrics": "GRPC OTHER_METHOD CallStats Histogram MethodStats Sample",
+    },
+)

@@ -492,3 +492,8 @@ def _level(name: str) -> int:
     if number is None:
         raise ConfigurationError(f"level={quote(name)!r}: must be one of debug, info, warning, error, critical")
     return number
+
+
+logging.getLogger("orbit_lite").addHandler(LastResort())
+if not logging.getLogger("hpack").level:
+    logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens

@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar, cast
 
+import orbit_lite.testing.simulation  # noqa: F401  # before its submodules, or two importing threads can deadlock
 from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.registry import ActorGroup, classes_in
 from orbit_lite._actors.subscriptions.relays import Relays

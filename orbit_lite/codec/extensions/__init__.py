@@ -6,16 +6,18 @@
 A custom option is an extension of the message that `options_of` returns.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from orbit_lite import _lazy
-from orbit_lite.codec.extensions._extension import Extension
 
 if TYPE_CHECKING:
+    from orbit_lite.codec.extensions._extension import Extension as Extension
     from orbit_lite.codec.extensions._options import options_of as options_of
 
-__all__ = ["Extension"]
-
-_lazy.offer(__name__, {"orbit_lite.codec.extensions._options": "options_of"})
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.codec.extensions._extension": "Extension",
+        "orbit_lite.codec.extensions._options": "options_of",
+    },
+)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import betterproto
 from grpclib.exceptions import GRPCError
 
-from orbit_lite import codec
+from orbit_lite.codec import binary
 from orbit_lite.codec.plan import names_apart
 from orbit_lite.errors import SerializationError
 
@@ -60,7 +60,7 @@ def encoder(message_type: type | Coded) -> Callable[[object], bytes]:
     if isinstance(message_type, Coded):
         return partial(message_type.convert, message_type.write)
     if issubclass(message_type, betterproto.Message):
-        return codec.encoder_of(message_type)
+        return binary.encoder_of(message_type)
     if message_type is bytes:
         return _same_bytes
 
@@ -83,7 +83,7 @@ def decoder(message_type: type | Coded) -> Callable[[bytes], object]:
     if isinstance(message_type, Coded):
         return partial(message_type.convert, message_type.read)
     if issubclass(message_type, betterproto.Message):
-        return codec.decoder_of(message_type)
+        return binary.decoder_of(message_type)
     if message_type is bytes:
         return bytes
     name, from_string = message_type.__name__, message_type.FromString  # type: ignore[attr-defined]

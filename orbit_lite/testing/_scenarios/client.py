@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
+import orbit_lite.testing.simulation  # noqa: F401  # before its submodules, or two importing threads can deadlock
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite.backoff import FAILOVER
 from orbit_lite.errors import InvocationFailed, OrbitError

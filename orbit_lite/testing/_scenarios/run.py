@@ -23,6 +23,7 @@ from math import inf
 from typing import Any
 from unittest.mock import patch
 
+import orbit_lite.testing.simulation  # noqa: F401  # before its submodules, or two importing threads can deadlock
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._store.entry import read_entry
 from orbit_lite._store.machine import ACTORS

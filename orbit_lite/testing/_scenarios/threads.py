@@ -6,6 +6,7 @@ import threading
 import time
 from typing import Any
 
+import orbit_lite.testing.simulation  # noqa: F401  # before its submodules, or two importing threads can deadlock
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.threads import Job, Threads, current_job
 from orbit_lite.testing.simulation._kernel.process import Process

@@ -7,7 +7,19 @@ Between the simulated network and the simulated log runs the code that ships: ac
 commit and scheduled calls. `BANK_RULES` are checked after every entry of the log, and at the end.
 """
 
-from orbit_lite.testing.simulation.actors.rules import BANK_RULES
-from orbit_lite.testing.simulation.actors.run import BANK_FAULTS, run_bank
+from typing import TYPE_CHECKING
 
-__all__ = ["BANK_FAULTS", "BANK_RULES", "run_bank"]
+from orbit_lite import _lazy
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.actors.rules import BANK_RULES as BANK_RULES
+    from orbit_lite.testing.simulation.actors.run import BANK_FAULTS as BANK_FAULTS
+    from orbit_lite.testing.simulation.actors.run import run_bank as run_bank
+
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.testing.simulation.actors.rules": "BANK_RULES",
+        "orbit_lite.testing.simulation.actors.run": "BANK_FAULTS run_bank",
+    },
+)
