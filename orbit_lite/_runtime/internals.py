@@ -11,6 +11,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
 from functools import cache
 from types import FrameType
@@ -217,6 +218,15 @@ def has_finished_read(transport: asyncio.BaseTransport) -> bool:
     """Return whether a transport of Windows' proactor loop holds data that it has not yet passed to its protocol."""
     read = getattr(transport, "_read_fut", None)
     return read is not None and (read.done() or not read._ov.pending)
+
+
+def finished_read_size(transport: Any) -> int:
+    """Return the size of the data that `has_finished_read` has found."""
+    if has_finished_read(transport):
+        read = transport._read_fut
+        with suppress(OSError, asyncio.CancelledError):
+            return int(read.result() if read.done() else read._ov.getresult())
+    return 0
 
 
 def has_unseen_exception(task: asyncio.Task[Any]) -> bool:

@@ -269,13 +269,13 @@ class _PooledCaller:
         self._is_reserved = False  # whether the call has its slot, but has not tried to open a stream there
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
 
-    def _catching_up(self, now: float) -> Awaitable[None] | None:
+    def _catching_up(self, now: float, expires: float) -> Awaitable[None] | None:
         endpoint = self._endpoint
         if self._channel.avoid is not None or (endpoint.admission.is_active and self._is_admitted is None):
             return None
         if (slot := endpoint.acquire_at_once(now)) is None:
             return None
-        if (catching_up := slot.connection._catching_up()) is None:
+        if (catching_up := slot.connection._catch_up.wait(expires)) is None:
             endpoint.release(slot)
         else:  # the call keeps the slot, so that the calls which wait are spread over the connections
             self.slot = self._channel.last = slot

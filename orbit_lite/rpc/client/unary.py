@@ -65,15 +65,18 @@ class Sender(Protocol):
 class _UnaryCaller(Sender, Caller, Protocol):
     """The `Caller` of a unary call. It is also a `Sender`, so that the call can return to the fast path."""
 
-    def _catching_up(self, now: float) -> Awaitable[None] | None:
-        """Return what the call must await if its connection is behind with reading, or else None."""
+    def _catching_up(self, now: float, expires: float) -> Awaitable[None] | None:
+        """Return what the call must await if its connection is behind with reading, or else None.
+
+        The wait ends at `expires` at the latest.
+        """
 
 
 async def _open_after_catch_up(
     caller: _UnaryCaller, path: str, framed: Framed, metadata: Metadata, at: float
 ) -> Exchange | None:
     """If the call's connection is behind with reading, wait for it, and try `open_at_once` again. Else return None."""
-    catching_up = caller._catching_up(monotonic())
+    catching_up = caller._catching_up(monotonic(), at)
     if catching_up is None:
         return None
     try:

@@ -55,6 +55,11 @@ class Inbox:
         self._more: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def has_postponed(self) -> bool:
+        """Whether some frames that were read wait for a later turn of the event loop."""
+        return self._reader.has_more
+
     def receive(self, data: bytes | memoryview, now: float) -> None:
         """Parse received bytes into HTTP/2 events, and pass each event to the connection.
 

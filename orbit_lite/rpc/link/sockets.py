@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
-from orbit_lite._runtime.internals import has_finished_read, raw_socket
+from orbit_lite._runtime.internals import finished_read_size, has_finished_read, raw_socket
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite._system import (
     PROBE_IDLE_OPTION,
@@ -51,22 +51,37 @@ def read_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
 
 def has_unread(transport: asyncio.BaseTransport) -> bool:
     """Return whether the socket has data, or an end of file, that the event loop has not read yet."""
+    return _peek(transport, 1) is not None or has_finished_read(_plain(transport))
+
+
+def count_unread(transport: asyncio.BaseTransport) -> int:
+    """Return how many bytes have arrived at the socket that the event loop has not read yet."""
+    most = 1 << 16
+    while (size := _peek(transport, most)) == most:  # Python cannot ask Windows for the number
+        most *= 8
+    return (size or 0) + finished_read_size(_plain(transport))
+
+
+def _plain(transport: asyncio.BaseTransport) -> asyncio.BaseTransport:
+    """Return the event loop's own transport, which lies below TLS."""
+    return transport.get_extra_info("plain_transport") or transport
+
+
+def _peek(transport: asyncio.BaseTransport, most: int) -> int | None:
+    """Return how many bytes a read of the socket would get: 0 at its end, and None if the read would have to wait."""
     held = transport.get_extra_info("socket")
     descriptor = -1 if held is None else held.fileno()
     if descriptor < 0:
-        return False
-    if has_finished_read(transport.get_extra_info("plain_transport", transport)):
-        return True
+        return None
     # asyncio's wrapper cannot receive, and gevent's sockets would watch the descriptor. Receiving ignores the family.
     same = _socket.socket(_socket.AF_INET, _socket.SOCK_STREAM, 0, descriptor)
     try:
         same.setblocking(False)
-        same.recv(1, socket.MSG_PEEK)
+        return len(same.recv(most, socket.MSG_PEEK))
     except OSError as error:
-        return not isinstance(error, BlockingIOError)
+        return None if isinstance(error, BlockingIOError) else 0
     finally:
         same.detach()
-    return True
 
 
 def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator[memoryview]:

@@ -2,10 +2,12 @@
 
 import asyncio
 import socket
+import ssl
 import struct
 import threading
 import time
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -15,10 +17,12 @@ import orbit_lite.grpcio as grpc
 from orbit_lite.errors import Executed
 from orbit_lite.fast import FAST
 from orbit_lite.rpc import Channel, ConnectionPool, Server
-from orbit_lite.rpc.link.connection import BUSY_REST, Connection
-from orbit_lite.rpc.link.sockets import has_unread
+from orbit_lite.rpc.link._catch_up import BUSY_REST
+from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.sockets import count_unread, has_unread
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
 
+PEM = Path(__file__).parents[1] / "localhost.pem"
 PATH = "/test.Echo/Call"
 SHAPE = Cardinality.STREAM_STREAM
 
@@ -44,6 +48,11 @@ class Peer:
     def run(self, work):
         return asyncio.run_coroutine_threadsafe(work, self.loop).result(30)
 
+    async def send_filler(self, kilobytes):
+        """Send frames of an unknown type, which a client skips."""
+        (connection,) = self.server._connections
+        connection.outbox.transport.write(((991).to_bytes(3) + b"\xee" + bytes(996)) * kilobytes)
+
     async def end_connection(self, how):
         (connection,) = self.server._connections
         if how == "going away":
@@ -62,12 +71,21 @@ class Peer:
 
 
 @pytest.fixture
-def peer():
+def has_tls():
+    return False
+
+
+@pytest.fixture
+def peer(has_tls):
+    context = None
+    if has_tls:
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        context.load_cert_chain(PEM)
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     peer = Peer(loop)
-    peer.run(peer.server.start("127.0.0.1", 0))
+    peer.run(peer.server.start("127.0.0.1", 0, ssl=context))
     yield peer
     peer.run(peer.server.__aexit__(None, None, None))
     loop.call_soon_threadsafe(loop.stop)
@@ -115,6 +133,31 @@ def test_a_call_after_a_rest_uses_a_new_connection(peer, kind, how):
             time.sleep(BUSY_REST)
             assert runner.run(ask(channel, shape, turns)) == StringValue("hello")
     assert peer.calls == 1 + len(rounds)
+
+
+@pytest.mark.systems
+@pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
+@pytest.mark.parametrize("how", ["dropped", "going away"])
+@pytest.mark.parametrize("read_size", [1000, 256_000], ids=["many reads", "one read"])
+def test_a_call_after_a_rest_notices_the_end_behind_much_data(peer, has_tls, how, read_size, monkeypatch):
+    buffer = memoryview(bytearray(read_size))
+    context = ssl.create_default_context(cafile=PEM) if has_tls else None
+    channel = Channel("localhost", peer.server.port, ssl=context)
+    with asyncio.Runner() as runner:
+        runner.run(channel.unary_unary(PATH, StringValue("x" * 1_000_000), StringValue))  # the socket's buffer grows
+        transport = channel._connection.outbox.transport
+        for layer in [channel._connection, transport] if has_tls else [channel._connection]:
+            monkeypatch.setattr(layer, "_buffer", buffer)
+        peer.run(peer.send_filler(70))  # more than the client parses in one turn
+        peer.run(peer.end_connection(how))
+        time.sleep(BUSY_REST)
+        assert count_unread(transport) > 70_000
+        old = channel._connection
+        sent = []
+        monkeypatch.setattr(Connection, "_expect_answer", lambda connection: sent.append(connection))
+        assert runner.run(ask(channel, "stream", 0)) == StringValue("hello")
+    assert sent
+    assert old not in sent
 
 
 @pytest.fixture(params=["channel", "pool"])
@@ -166,6 +209,16 @@ async def test_a_call_that_expires_or_is_cancelled_while_data_is_unread_is_not_s
     assert caught.value.executed is Executed.NO
     assert cancelled.cancelled()
     assert peer.heard == ["hello"]
+
+
+@pytest.mark.no_uvloop
+async def test_the_deadline_ends_a_wait_for_unread_data(peer, client):
+    channel, connection = client
+    connection.outbox.transport.pause_reading()
+    await fall_behind(connection)
+    with pytest.raises(DeadlineExceeded) as caught:
+        await channel.unary_unary(PATH, StringValue("late"), StringValue, timeout=0.05)
+    assert caught.value.executed is Executed.NO
 
 
 @pytest.mark.no_uvloop
