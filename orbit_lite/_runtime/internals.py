@@ -229,6 +229,22 @@ def finished_read_size(transport: Any) -> int:
     return 0
 
 
+def close_own_socket(transport: Any) -> bool:
+    """Close the socket of one of asyncio's transports, without its loop. Return False for any other transport."""
+    if getattr(transport, "_sock", None) is None:
+        return False
+    transport._sock.close()
+    transport._sock = None  # or its finalizer would warn
+    return True
+
+
+def abandon_task(task: Any) -> None:
+    """End the coroutine of a task whose loop will not run again, and keep the task's finalizer from complaining."""
+    task._log_destroy_pending = False
+    with suppress(RuntimeError):  # its cleanup has tried to use the loop
+        task.get_coro().close()
+
+
 def has_unseen_exception(task: asyncio.Task[Any]) -> bool:
     """Return whether a task has failed, and nobody has asked for its exception."""
     return task._log_traceback

@@ -3,9 +3,9 @@
 asyncio has no hook for that, so this module wraps the `close` method of each loop that needs one. A task would not do:
 `asyncio.run` cancels it while other tasks still make calls, and a plain `loop.close()` never runs it again.
 
-The wrapper runs the loop once more, which another library's loop may refuse, as trio-asyncio's does. So such a loop
-also cleans up at the end of its `shutdown_asyncgens`, which follows the end of its tasks. If a loop closes without any
-cleanup, a client drops the remains at its next call: see `LoopClaim`.
+The wrapper runs a loop of asyncio or uvloop once more. It never runs another library's loop: qasync's, for example,
+would start the Qt application again. It closes the sockets of such a loop directly, and a client forgets the remains at
+its next call.
 
 A client outlives its loops. So each of its tasks, and each wait that it keeps a record of, goes through
 `cancel_before_close`, and leaves the client as if it had never begun when it is cancelled.
@@ -15,19 +15,16 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._runtime.futures import settle
-from orbit_lite._runtime.internals import NEST_ATTRIBUTE, THREAD_ID, running_loop
+from orbit_lite._runtime.internals import abandon_task, running_loop
 from orbit_lite._runtime.nesting import is_known
 from orbit_lite.background import create_task, in_forked_child
-from orbit_lite.errors import ConfigurationError
 
 _Owner = TypeVar("_Owner")
 _Future = TypeVar("_Future", bound=asyncio.Future[Any])
@@ -38,15 +35,19 @@ _ROUNDS = 10
 _CANCEL_GRACE = 0.5
 
 
-def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
+def before_close(
+    loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]], drop: Callable[[], object] = lambda: None
+) -> Callable[[], object]:
     """Register `close` to be awaited in the loop just before the program closes that loop.
 
     Return a function that removes the registration. Until then, the loop holds a strong reference to `close`.
 
-    `close` is not called if the loop is garbage collected without being closed, or if a forked child closes the loop.
+    If we may not run the loop, `drop` is called instead. It must schedule nothing.
+
+    Neither is called if the loop is garbage collected without being closed, or if a forked child closes the loop.
     """
     hook = _hook_of(loop)
-    hook.closers[close] = None
+    hook.closers[close] = drop
     return partial(hook.closers.pop, close, None)
 
 
@@ -86,82 +87,6 @@ class News:
         settle(list(self._waiters), None)
 
 
-class LoopClaim:
-    """Lets one event loop at a time use the connections to a server.
-
-    A connection or a task works only in the loop that made it. So a loop keeps its claim while it has any of those, and
-    calls from other loops are refused meanwhile. A loop that is closed has no claim.
-
-    Args:
-        peer: the server's name in errors.
-
-    Attributes:
-        loop: the loop that took the claim last.
-        holders: the connections and tasks that keep the claim. Only their own loop adds and removes them.
-    """
-
-    def __init__(self, peer: str) -> None:
-        self.loop: asyncio.AbstractEventLoop | None = None
-        self._peer = peer
-        self._reset()
-        reset_after_fork[self] = LoopClaim._reset
-
-    def _reset(self) -> None:
-        self.holders: set[object] = set()
-        self._lock = threading.Lock()
-
-    @property
-    def has_remains(self) -> bool:
-        """Whether the loop was closed without ending its connections and tasks."""
-        return bool(self.holders) and self.loop is not None and self.loop.is_closed()
-
-    @property
-    def is_resting(self) -> bool:
-        """Whether a loop keeps the claim that is open, but does not run."""
-        return bool(self.holders) and self.loop is not None and not (self.loop.is_running() or self.loop.is_closed())
-
-    def is_here(self) -> bool:
-        """Return whether the running loop took the claim last. Each call asks this, so it avoids a system call."""
-        loop = self.loop
-        if getattr(loop, THREAD_ID, None) == threading.get_ident() and not hasattr(loop, NEST_ATTRIBUTE):
-            return True
-        return loop is asyncio.get_running_loop()
-
-    def check(self) -> None:
-        """Raise ConfigurationError if another open loop has the claim."""
-        if self.holders and not self.is_here() and not self.has_remains:
-            raise ConfigurationError(
-                "this client is in use in another event loop, which is still open. A channel or a pool serves one "
-                "loop at a time: close that loop first, or give each loop its own client. "
-                "Threads can share a BlockingChannel",
-                peer=self._peer,
-            )
-
-    def take(self) -> bool:
-        """Claim the connections for the running loop, at least until its next turn. Raises ConfigurationError.
-
-        Returns:
-            Whether the previous loop was closed without ending its connections and tasks. The caller must drop those.
-        """
-        if self.holders and self.is_here():
-            return False
-        loop = asyncio.get_running_loop()
-        this_turn = object()
-        with self._lock:
-            self.check()
-            has_remains = self.has_remains
-            self.loop = loop
-            self.holders = {this_turn}
-        loop.call_soon(self.holders.discard, this_turn)
-        return has_remains
-
-    def keep_during(self, task: asyncio.Task[Any]) -> None:
-        """Keep the claim for a task's loop until the task has ended."""
-        self.loop = task.get_loop()
-        self.holders.add(task)
-        task.add_done_callback(self.holders.discard)
-
-
 def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook:
     """Return the `_Hook` that replaces a loop's `close` method. The first call for a loop installs the hook."""
     hook = loop.close
@@ -178,65 +103,46 @@ class _Hook:
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.closers: dict[Callable[[], Awaitable[None]], None] = {}
+        self.closers: dict[Callable[[], Awaitable[None]], Callable[[], object]] = {}
         self.pending: dict[asyncio.Future[Any], None] = {}
         self._loop = loop
         self._close_loop = loop.close
-        self._is_foreign = not is_known(loop) and type(loop).run_forever is not asyncio.BaseEventLoop.run_forever
         _hooks.add(self)
         with suppress(AttributeError):  # a loop without a __dict__ leaves its sockets to the garbage collector
             loop.close = self  # type: ignore[method-assign]
-            if self._is_foreign:
-                loop.shutdown_asyncgens = partial(self._end_after, loop.shutdown_asyncgens)  # type: ignore[method-assign]
-                loop.call_soon_threadsafe(self._begin_generator, context=Context())
-
-    def _begin_generator(self) -> None:
-        """Give the loop an asynchronous generator, since trio-asyncio skips `shutdown_asyncgens` if it has none."""
-
-        async def rest() -> AsyncGenerator[None]:
-            yield
-
-        self._generator = rest()  # the loop refers to it only weakly
-        next(self._generator.asend(None).__await__(), None)
-
-    async def _end_after(self, shut_down: Callable[[], Awaitable[None]]) -> None:
-        await shut_down()
-        if self in _hooks:
-            for _ in range(_ROUNDS):
-                await self._end_all()
-
-    def _can_run_loop(self) -> bool:
-        """Return whether we can run the loop now. With another library's loop, find that out by running one turn."""
-        loop = self._loop
-        if self not in _hooks or loop.is_closed() or loop.is_running() or running_loop() is not None:
-            return False
-        has_run = not self._is_foreign
-
-        def stop() -> None:
-            nonlocal has_run
-            has_run = True
-            loop.stop()
-
-        if self._is_foreign:
-            with suppress(Exception):  # each library refuses in its own way
-                loop.call_soon(stop)
-                loop.run_forever()
-        return has_run
 
     def __call__(self) -> None:
         loop = self._loop
+        is_foreign = not is_known(loop) and type(loop).run_forever is not asyncio.BaseEventLoop.run_forever
         try:
-            for _ in range(_ROUNDS):
-                if not (self.closers or self.pending) or not self._can_run_loop():
-                    break
-                closing = create_task(self._end_all(), name="close connections", loop=loop)
-                closing.add_done_callback(lambda _: loop.stop())
-                while not closing.done():  # a `stop` of the program may be pending
-                    loop.run_forever()
-                closing.result()
+            if self not in _hooks or loop.is_closed() or loop.is_running():
+                return
+            if is_foreign or running_loop() is not None:
+                self._drop_all()
+            else:
+                self._run_to_end_all()
         finally:
             self._close_loop()
             _hooks.discard(self)
+
+    def _drop_all(self) -> None:
+        for drop in list(self.closers.values()):
+            drop()
+        self.closers.clear()
+        for future in list(self.pending):
+            if isinstance(future, asyncio.Task):
+                abandon_task(future)
+
+    def _run_to_end_all(self) -> None:
+        loop = self._loop
+        for _ in range(_ROUNDS):
+            if not (self.closers or self.pending):
+                break
+            closing = create_task(self._end_all(), name="close connections", loop=loop)
+            closing.add_done_callback(lambda _: loop.stop())
+            while not closing.done():  # a `stop` of the program may be pending
+                loop.run_forever()
+            closing.result()
 
     async def _end_all(self) -> None:
         # All at once, as `asyncio.run` does: a call that still waited would replace its cancelled dial.

@@ -172,7 +172,7 @@ class Link(EndpointGroup):
         super().__init__(settings.addresses(), _Pool(settings))
         self._budget = RetryBudget(self._pool.policy.config, self.config.throttling or (0.0, 0.0))
         self.route = lru_cache(1024)(self._route)
-        self._unhook = before_close(loop, self.shut)
+        self._unhook = before_close(loop, self.shut, self._forget)
         _open.add(self)
 
     def _route(self, path: str, packed: str, wait_for_ready: bool | None) -> tuple[Plan, Target, Any]:
@@ -248,7 +248,7 @@ class Link(EndpointGroup):
             self._closing.add_done_callback(self._forget)
         return self._closing
 
-    def _forget(self, _: object) -> None:
+    def _forget(self, _: object = None) -> None:
         self._unhook()
         _open.discard(self)
 

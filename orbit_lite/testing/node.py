@@ -226,7 +226,7 @@ class MemoryNode(ActorAccess):
             if self._may_start and self._starting is None:
                 loop = self._enter_loop()
                 self._starting = asyncio.run_coroutine_threadsafe(self._start(), loop)
-                self._unhook = before_close(loop, self._leave_loop)
+                self._unhook = before_close(loop, self._leave_loop, self._forget_loop)
         if (starting := self._starting) is not None:
             await asyncio.shield(asyncio.wrap_future(starting))
 
@@ -237,6 +237,10 @@ class MemoryNode(ActorAccess):
         """
         self._unhook()
         await self._stop()
+        self._forget_loop()
+
+    def _forget_loop(self) -> None:
+        self._wiring = None
         self._starting, self._loop, self._restarting = None, None, asyncio.Lock()
 
     def _enter_loop(self) -> asyncio.AbstractEventLoop:

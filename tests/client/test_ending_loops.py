@@ -14,6 +14,7 @@ import time
 from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
 from datetime import UTC, datetime
 from importlib import import_module
+from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -176,9 +177,16 @@ class ForeignLoop(asyncio.SelectorEventLoop):
         super().run_forever()
 
 
+def end_by_foreign_runner(work):
+    with asyncio.Runner(loop_factory=ForeignLoop) as runner:
+        return runner.run(work)
+
+
 def end_by_foreign_close(work):
+    """Return the tasks that the loop has abandoned."""
     with closing(ForeignLoop()) as loop:
-        return loop.run_until_complete(work)
+        loop.run_until_complete(work)
+        return asyncio.all_tasks(loop)
 
 
 def end_unnoticed(work):
@@ -238,7 +246,7 @@ async def servers():
 
 
 @pytest.fixture(
-    params=[end_by_runner, end_by_close, end_by_foreign_close, pytest.param(end_by_uvloop, marks=pytest.mark.slow)]
+    params=[end_by_runner, end_by_close, end_by_foreign_runner, pytest.param(end_by_uvloop, marks=pytest.mark.slow)]
 )
 def survives(request, caplog):
     if request.param is end_by_uvloop:
@@ -341,7 +349,7 @@ async def test_a_connection_adds_no_task_to_another_librarys_loop(servers):
         await call()
         return len(asyncio.all_tasks())
 
-    assert await asyncio.to_thread(end_by_foreign_close, count_tasks()) == 1
+    assert await asyncio.to_thread(end_by_foreign_runner, count_tasks()) == 1
 
 
 def finalize(tasks):
@@ -356,12 +364,13 @@ def finalize(tasks):
 
 def end_loops_unnoticed(port):
     at = SimpleNamespace(port=port, url=f"http://127.0.0.1:{port}")
-    for make_client in channel, pool, balanced_with_resolver_and_health:
+    clients = channel, pool, overloaded_pool, balanced_with_resolver_and_health
+    for make_client, end in product(clients, [end_unnoticed, end_by_foreign_close]):
         call, close, _ = make_client(at)
         abandoned = set()
         for turns in range(20):
-            abandoned |= end_unnoticed(begin_calls(call, turns))
-            latest = end_unnoticed(asyncio.wait_for(call(), 10))
+            abandoned |= end(begin_calls(call, turns))
+            latest = end(asyncio.wait_for(call(), 10))
             finalize(abandoned)
             abandoned = latest
         asyncio.run(close())

@@ -19,6 +19,12 @@ async def test_each_loop_closes_its_connections_and_the_next_loop_works(runner):
     if find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
     async with OrbitNode(port=0, actors=[Bell]) as node:
-        command = sys.executable, on_other_loops.__file__, runner, f"http://127.0.0.1:{node.server.port}"
+        command = (
+            sys.executable,
+            "-Walways::ResourceWarning",
+            on_other_loops.__file__,
+            runner,
+            f"http://127.0.0.1:{node.server.port}",
+        )
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=50)
     assert (done.returncode, done.stdout.split(), done.stderr) == (0, ["ding"] * 3, ""), done.stderr

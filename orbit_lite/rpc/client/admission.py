@@ -113,9 +113,16 @@ class Admission:
 
     def release(self) -> None:
         """Free the place that an admitted unary call has held under the concurrency limit."""
-        self.limit.in_flight -= 1
+        if self.limit.in_flight:  # the garbage collector may end a call after `_drop_remains`
+            self.limit.in_flight -= 1
         if self.line:
             self._advance()
+
+    def _drop_remains(self) -> None:
+        """Forget the calls of an event loop that will not run again."""
+        self.line.clear()
+        self.limit.in_flight = 0
+        self._timer = None
 
     def _advance(self, is_timer: bool = False) -> None:
         """Let queued calls begin, oldest first, until the concurrency limit is reached.

@@ -173,6 +173,7 @@ class PoolEndpoint:
             self.dialer.drop_remains()
             self.assignment.abandon()
             self._line.clear()
+            self.admission._drop_remains()
             self._dialling = Tasks()
             while self.assignment.dials:
                 self.assignment.dial_cancelled()
@@ -249,7 +250,8 @@ class PoolEndpoint:
             raise
         finally:
             granted.cancel()
-            del self._line[waiter], granted  # breaks the cycle between a failed future and its error
+            self._line.pop(waiter, None)
+            del granted  # breaks the cycle between a failed future and its error
 
     def _first_without_stream(self) -> object:
         """Return the call that has waited longest for a connection, if the endpoint is at its connection limit.

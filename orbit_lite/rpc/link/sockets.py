@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
-from orbit_lite._runtime.internals import finished_read_size, has_finished_read, raw_socket
+from orbit_lite._runtime.internals import close_own_socket, finished_read_size, has_finished_read, raw_socket
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite._system import (
     PROBE_IDLE_OPTION,
@@ -108,6 +108,12 @@ def disconnect(held: socket.socket | None) -> None:
     if held is not None and held.fileno() >= 0:
         with suppress(OSError), socket.socket(unix_family()) as unconnected:
             os.dup2(unconnected.fileno(), held.fileno(), inheritable=False)
+
+
+def close_without_loop(transport: asyncio.BaseTransport) -> None:
+    """End the connection of a transport whose event loop is about to close, and will not run again."""
+    if not close_own_socket(_plain(transport)) and not transport.is_closing():
+        disconnect(transport.get_extra_info("socket"))  # the loop's own code closes the descriptor
 
 
 def keep_from_children(listener: socket.socket) -> socket.socket:

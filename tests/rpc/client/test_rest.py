@@ -153,11 +153,8 @@ def test_a_call_after_a_rest_notices_the_end_behind_much_data(peer, has_tls, how
         time.sleep(BUSY_REST)
         assert count_unread(transport) > 70_000
         old = channel._connection
-        sent = []
-        monkeypatch.setattr(Connection, "_expect_answer", lambda connection: sent.append(connection))
         assert runner.run(ask(channel, "stream", 0)) == StringValue("hello")
-    assert sent
-    assert old not in sent
+    assert old.h2.unanswered_since is None, "the call was first sent on the old connection"
 
 
 @pytest.fixture(params=["channel", "pool"])

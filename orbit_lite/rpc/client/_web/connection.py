@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, cast
 
+from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConnectError
 from orbit_lite.fast import FAST
@@ -114,7 +115,7 @@ class WebConnection(Connection):
         wanted = 0 if self.has_left else min(self._waiting, MAX_POSTERS - len(self._busy))
         for _ in range(wanted - len(self._idle) - len(self._opening)):
             task = create_task(self._open_poster(), name=f"dial {self.peer}", context=Context())
-            self._opening.add(task)
+            self._opening.add(cancel_before_close(task))
             task.add_done_callback(self._opened)
 
     def _opened(self, task: asyncio.Task[Poster]) -> None:
@@ -167,6 +168,11 @@ class WebConnection(Connection):
         super().disown()
         for poster in (*self._idle, *self._busy):
             poster.disown()
+
+    def _drop(self) -> None:
+        super()._drop()
+        for poster in (*self._idle, *self._busy):
+            poster.drop()
 
     def _end(self, reason: str, code: ErrorCode | None = None, *, abort: bool = False) -> None:
         if self.ended is not None:

@@ -46,6 +46,9 @@ class Fetch:
         self._abort.abort()
         self._may_read.set()
 
+    def drop(self) -> None:
+        """Do nothing, since Pyodide's event loop never closes."""
+
     def disown(self) -> None:
         """Do nothing, since Pyodide cannot fork."""
 

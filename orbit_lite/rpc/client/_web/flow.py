@@ -44,6 +44,9 @@ class Poster(Protocol):
     def close(self) -> None:
         """Cancel the request, if there is one, and report nothing more."""
 
+    def drop(self) -> None:
+        """Like `close`, but without the help of the event loop, which is about to close."""
+
     def disown(self) -> None:
         """In a forked child, leave the poster to the parent."""
 

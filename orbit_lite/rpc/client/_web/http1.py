@@ -14,7 +14,15 @@ from orbit_lite.errors import quote
 from orbit_lite.rpc.client._web.flow import ClientFlow, web_request
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.settings import ConnectionSettings
-from orbit_lite.rpc.link.sockets import disconnect, has_unread, last_words, peer_of, read_buffer, tune
+from orbit_lite.rpc.link.sockets import (
+    close_without_loop,
+    disconnect,
+    has_unread,
+    last_words,
+    peer_of,
+    read_buffer,
+    tune,
+)
 from orbit_lite.rpc.wire._grpc_web import MAX_HEADERS
 from orbit_lite.rpc.wire.metadata import Headers
 
@@ -85,6 +93,11 @@ class Http1Socket(asyncio.BufferedProtocol):
     def close(self) -> None:
         self._flow = None
         self._fail("the socket was closed")
+
+    def drop(self) -> None:
+        self._flow = None
+        self.problem = "its event loop was closed"
+        close_without_loop(self._transport)
 
     def disown(self) -> None:
         self._flow = None

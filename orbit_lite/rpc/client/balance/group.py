@@ -17,9 +17,10 @@ from math import inf
 from time import monotonic
 from typing import Any
 
-from orbit_lite._runtime.loop_hooks import LoopClaim, News, cancel_before_close
+from orbit_lite._runtime.loop_hooks import News, cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
+from orbit_lite.rpc.client._loop_claim import LoopClaim
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
