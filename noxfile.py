@@ -294,6 +294,7 @@ def loops(session: nox.Session) -> None:
     """Run clients on the event loops of qasync, rloop and trio-asyncio."""
     session.install(".[testing]", *groups("test", "loops"))
     session.run("pytest", "tests/client/test_other_loops.py", *session.posargs)
+    session.run("pytest", "tests/laws/calls", "-k", "qasync or rloop or trio_asyncio or uvloop", *session.posargs)
 
 
 @nox.session
