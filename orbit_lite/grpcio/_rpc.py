@@ -352,6 +352,8 @@ class Rpc:
         exchange = self._exchange
         if exchange.reply is None and exchange.collect() is None:
             self._task = spawn(self._run(), self.method.path)
+            if self.time_remaining() == 0.0:  # the program need not wait for the task
+                self.end(Outcome(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded"))
             return
         self._member.channel.answered(exchange, headers.OK, self._unary, self._began)
         if not self._plan.retry.budget.is_full:
