@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from datetime import UTC, timedelta
 from random import Random
+from string import ascii_lowercase
 from typing import Any
 
 import betterproto
@@ -52,7 +53,10 @@ _KINDS: Mapping[str, SearchStrategy[Any]] = {
     "duration": st.timedeltas(-_TEN_THOUSAND_YEARS, _TEN_THOUSAND_YEARS),
 }
 _UNKNOWN_TYPE = "type.googleapis.com/orbit.lite.testing.UnknownMessage"
-_MASK_PATHS = st.from_regex(r"[a-z]{1,5}([._][a-z]{1,5}){0,2}", fullmatch=True)
+# Not `from_regex`, for which Hypothesis first spends seconds on its tables of Unicode.
+_WORDS = st.lists(st.sampled_from(ascii_lowercase), min_size=1, max_size=5).map("".join)
+_MASK_NAMES = st.lists(_WORDS, min_size=1, max_size=2).map("_".join)
+_MASK_PATHS = st.lists(_MASK_NAMES, min_size=1, max_size=3).map(".".join)
 
 #: How often a path through a message may lead back to a type, or into an Any. Hypothesis gives up on huge examples.
 _RECURSIONS = 4

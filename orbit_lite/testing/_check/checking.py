@@ -30,7 +30,7 @@ from orbit_lite.testing._check.source import Source
 _NUMBER = "check-services-call"  # the metadata by which a handler's exception finds its call
 _MOST_REPLIES = 50  # a stream may be endless
 _MOST_HANGS = 3  # of one method, since each costs the whole timeout
-_SHRINKING_CALLS = 600  # for each finding
+_SHRINKING_CALLS = 1000  # for each finding
 #: Methods that give out ids go first, and methods that take them away go last.
 _ORDER = ("/(Create|Add|Put|Open)[^/]*$", "/List[^/]*$", "/(?!Delete|Remove|Close)[^/]*$", "")
 _LIBRARIES = ("<", *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
@@ -241,8 +241,8 @@ def _variants(script: list[Call]) -> Iterator[list[Call]]:
     for length in sorted({len(earlier) - 1, len(earlier) // 2, 1} - {-1, 0}, reverse=True):
         for end in range(len(earlier), length - 1, -length):
             yield script[: end - length] + script[end:]
-    for at, step in enumerate(script if earlier else ()):
-        yield from ([*script[:at], call, *script[at + 1 :]] for call in _simpler_calls(step))
+    for at in [*reversed(range(len(earlier))), len(earlier)] if earlier else ():
+        yield from ([*script[:at], call, *script[at + 1 :]] for call in _simpler_calls(script[at]))
 
 
 def _simpler_calls(call: Call) -> Iterator[Call]:

@@ -69,8 +69,8 @@ class History:
         self.calls: list[Call] = []
         #: The values of each field, by its word (or the class of a message), and then by where they were seen.
         self.values: defaultdict[object, dict[object, list[Any]]] = defaultdict(dict)
-        #: By word, the last text or id that a reply has introduced.
-        self.newest: dict[str, object] = {}
+        #: By word, the last text or id that a reply has introduced, and its method.
+        self.newest: dict[str, tuple[object, Method]] = {}
         #: For each name, the call in which it first occurred, and then the calls that sent it.
         self._users: dict[Name, list[Call]] = {}
 
@@ -91,7 +91,7 @@ class History:
             if not users or (isinstance(name[1], int) and all(user.method != call.method for user in users)):
                 users.append(call)  # a request may have guessed a serial number before it was issued
                 if not isinstance(name[1], int) or name[0] in _SERIALS:
-                    self.newest[name[0]] = name[1]
+                    self.newest[name[0]] = name[1], call.method
 
     def script(self, last: Call) -> list[Call]:
         """Return the calls that share a name with a call, those that introduced their names, and the call itself."""

@@ -35,11 +35,13 @@ class Requests:
 
     def __init__(self, history: History, seed: int) -> None:
         self._history = history
+        self._newest: dict[str, object] = {}  # by word, the ids that other methods have just issued
         self._random = Random(seed)
         self._sampler = Sampler(self._random, _EDGES[str][:-1])
 
     def draw(self, method: Method) -> list[Any]:
         """Return the requests for one call."""
+        self._newest = {word: value for word, (value, issuer) in self._history.newest.items() if issuer != method}
         count = self._random.randint(1, 4) if method.client_streaming else 1
         depth = self._random.choice([0, 4, 4, 4, 4, 4])
         return [self._message(method.request_type, depth) for _ in range(count)]
@@ -58,7 +60,7 @@ class Requests:
         for field in chosen.values():
             # Sub-messages get rarer with each level, or a wide schema would give huge requests.
             chance = min(0.85, (depth - 1) ** 2 / 2 / len(chosen)) if field.kind == "message" else 0.8
-            if word_of(field.name) in self._history.newest:
+            if word_of(field.name) in self._newest:
                 chance = 0.93
             if field.required or self._random.random() < chance:
                 values[field.name] = self._field(field, depth)
@@ -88,9 +90,11 @@ class Requests:
         cls = type(SCALARS[kind].default)
         value = self._reused(word, 0.45)
         if self._random.random() < (0.75 if word == "id" else 0.5):
-            value = self._history.newest.get(word, value)
+            value = self._newest.get(word, value)
         if type(value) is not cls and self._random.random() < 0.4:
             value = self._random.choice(_EDGES.get(cls, [None]))
+            if cls is str and self._random.random() < 0.5:
+                value += "".join(self._random.sample(_EDGES[str][:-1], 4))
         if type(value) is cls:
             with suppress(*WRITE_ERRORS):
                 SCALARS[kind].write(value)  # checks the range

@@ -10,6 +10,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,7 +20,7 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_lite._generator import protoc
 from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.rpc import Channel, Internal, Server, ServerApp, Unauthenticated
+from orbit_lite.rpc import Channel, Internal, Server, ServerApp, ServerConfig, Unauthenticated, in_thread
 from orbit_lite.testing import check_services
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse
 
@@ -158,6 +159,34 @@ async def test_a_handler_that_blocks_the_loop_hangs():
 
     headline, _ = await finding_of([service_of(block)], timeout=0.05)
     assert headline == "own.Own/Do gives no reply within 0.05 s"
+
+
+async def test_a_crash_in_a_thread_is_found_at_its_line():
+    class Blocking(Healthy):
+        @in_thread
+        def watch(self, request):
+            yield HealthCheckResponse(status=1 // len(request.service))
+
+    headline, _ = await finding_of([Blocking()], examples=3, timeout=60)
+    line = re.match(rf"ZeroDivisionError at {re.escape(__file__)}:(\d+)", headline)[1]
+    assert "1 // len" in linecache.getline(__file__, int(line))
+
+
+async def test_a_hanging_thread_is_found_and_does_not_hold_up_the_check():
+    released = threading.Event()
+
+    class Blocking(Healthy):
+        @in_thread
+        def check(self, request):
+            released.wait()
+            return HealthCheckResponse()
+
+    app = ServerApp([Blocking()], config=ServerConfig(cancel_grace=0.01))
+    try:
+        headline, _ = await finding_of(app, skip="Watch", timeout=0.05)
+    finally:
+        released.set()
+    assert "Check gives no reply" in headline
 
 
 async def test_the_guard_of_an_app_gets_the_metadata_and_its_crash_is_found():
