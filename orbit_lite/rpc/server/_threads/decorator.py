@@ -19,13 +19,14 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+# The overloads would overlap only for a message that is iterable.
 # For a stream of requests, only `...` satisfies both mypy and pyright: no type can keep the name of the parameter.
 @overload
-def in_thread(method: Callable[[Any, Iterator[Any]], Iterable[R]]) -> Callable[..., AsyncIterator[R]]: ...
+def in_thread(method: Callable[[Any, Iterator[Any]], Iterable[R]]) -> Callable[..., AsyncIterator[R]]: ...  # type: ignore[overload-overlap]
 @overload
 def in_thread(method: Callable[[Any, Iterator[Any]], R]) -> Callable[..., CoroutineType[Any, Any, R]]: ...
 @overload
-def in_thread(method: Callable[P, Iterable[R]]) -> Callable[P, AsyncIterator[R]]: ...
+def in_thread(method: Callable[P, Iterable[R]]) -> Callable[P, AsyncIterator[R]]: ...  # type: ignore[overload-overlap]
 @overload
 def in_thread(method: Callable[P, R]) -> Callable[P, CoroutineType[Any, Any, R]]: ...
 def in_thread(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -71,6 +72,9 @@ class _Invocation(Coroutine[Any, Any, Any], AsyncIterator[Any]):
 
     def throw(self, *error: Any) -> Any:
         return self._as(_reply).throw(*error)
+
+    def close(self) -> None:
+        self._as(_reply).close()
 
     def __anext__(self) -> Any:
         return anext(self._as(_replies))
