@@ -34,6 +34,7 @@ class Flow:
         unread: the received bytes that the stream's owner has not read.
         is_paused: whether the stream must wait before it sends more.
         drains: how often such a pause has ended.
+        due_since: on a server, the time from which `receive_timeout` counts, given all that has arrived of the body.
     """
 
     id = 1
@@ -44,6 +45,7 @@ class Flow:
     is_closed = is_paused = False
     has_output = False
     unread = drains = 0
+    due_since = 0.0
 
     def send_data(self, entry: object, data: bytes | memoryview, *, end: bool = False, prefix: bytes = b"") -> None:
         """Send a message with its prefix, or a piece of it."""

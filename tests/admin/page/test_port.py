@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Any
@@ -106,6 +107,23 @@ async def test_idle_connections_do_not_keep_a_probe_out(monkeypatch: pytest.Monk
         async with asking(number, "") as another:
             assert await rest(another) == b"", "a connection that is being answered keeps its place"
         is_over.set()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how a connection's peer reads")
+@pytest.mark.parametrize(("limit", "value"), [("_PATIENCE", 1), ("_MOST_CONNECTIONS", 1)])
+async def test_a_client_that_still_reads_a_complete_response_is_not_idle(limit, value, monkeypatch):
+    async def answer(_, __, send):
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": bytes(20_000_000)})
+
+    monkeypatch.setattr(module, limit, value)
+    async with serving(answer) as (_, number), asking(number, REQUEST) as reader:
+        for _ in range(40):
+            await reader.readexactly(100_000)
+            async with asking(number, ""):
+                await asyncio.sleep(0.04)
+        assert await reader.readexactly(16_000_000) == bytes(16_000_000)
 
 
 async def test_headers_without_end_are_refused() -> None:

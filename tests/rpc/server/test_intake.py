@@ -27,6 +27,8 @@ class Arriving:
     receive_timeout: float | None = 30.0
     is_held_up = False
 
+    h2 = None
+
     def __init__(self, *sent: tuple[float, bytes], ends: bool = False) -> None:
         self.loop = asyncio.get_running_loop()
         self.connection = SimpleNamespace(backlog=Backlog(Load(1 << 30)))

@@ -240,6 +240,23 @@ async def test_unfinished_requests_stay_within_the_budget(kind, path):
     await until(lambda: app._load.size == app.in_flight == 0)
 
 
+@pytest.mark.idle_time
+async def test_a_body_without_a_length_earns_time_while_it_arrives():
+    request = Scripted(AsgiServer([Shop()], config=ServerConfig(receive_timeout=0.1)), PROTO, CALL)
+    for _ in range(10):
+        request.events.put_nowait({"type": "http.request", "body": bytes(1000), "more_body": True})
+        await asyncio.sleep(0.03)
+    assert not request.body
+    await until(lambda: b"did not arrive in time" in request.body)
+    await request.leave()
+
+
+async def test_a_stream_that_nobody_reads_returns_to_the_asgi_server():
+    app = AsgiServer([Shop()], config=ServerConfig(stall_timeout=0.1))
+    await Scripted(app, STREAM, LIST, frame(b'"flood"'), reads=False).task
+    await until(lambda: app._load.size == app.in_flight == 0)
+
+
 async def test_a_request_that_does_not_come_ends_at_the_receive_timeout():
     request = Scripted(AsgiServer([Shop()], config=ServerConfig(receive_timeout=0.1)), JSON, CALL)
     await until(lambda: request.body)
@@ -294,6 +311,36 @@ async def test_it_is_mounted_in_fastapi_behind_middleware_that_reads_the_body():
     )
     async with hosted(app) as host, Channel.from_url(f"{host.url}/rpc/") as channel:
         assert await ask(channel) == "hi"
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "status"), [(PROTO, CALL, 413), (WEB, CALL, 413), (WEB, CHAT, 200), ("text/plain", CALL, 415)]
+)
+async def test_a_limit_on_bodies_answers_unless_the_request_is_refused_anyway(kind, path, status, caplog):
+    app = pytest.importorskip("starlette.applications").Starlette(max_body_size=1000)
+    server = AsgiServer([Shop()])
+    app.mount("/rpc", server)
+    body = frame(bytes(5000))
+    for pieces, expected in ([body[:9], body[9:]], status), (body, 413):
+        assert (await post(app, pieces, kind, f"/rpc{path}"))[0] == expected
+    await until(lambda: server._load.size == server.in_flight == 0)
+    assert not caplog.records
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", ["", "/rpc", "/api/rpc"])
+async def test_it_is_mounted_in_litestar_and_a_method_keeps_one_spelling(prefix):
+    litestar = pytest.importorskip("litestar")
+    shop = Shop()
+    mount = litestar.asgi(prefix or "/", is_mount=True, copy_scope=True)(AsgiServer([shop]))
+    app = litestar.Litestar([mount], logging_config=None)
+    for spelling in f"{CALL}/", f"{CALL}%2f", f"/{CALL}", "/test.Shop//Call", "/test.Shop/%43all", CALL[1:]:
+        assert (await post(app, path=prefix + spelling))[0] == 404
+    assert not shop.calls
+    async with hosted(app) as host, Channel.from_url(host.url + prefix) as channel:
+        assert await ask(channel) == "hi"
+    _, _, body = await post(app, frame(b'"ab"'), STREAM, f"{prefix}{LIST}?page=/")
+    assert body == frame(b'"a"') + frame(b'"b"') + frame(b"{}", 2)
 
 
 async def test_a_page_gets_its_error_although_cors_middleware_exposes_other_headers():

@@ -89,8 +89,9 @@ class AsgiServer(Server):
         self._forms = self._json_forms | forms_of("proto" if codec is None else codec.__content_subtype__)
         self._json_routes: dict[str, Route] = {}
         self._known: dict[object, _Request] = {}
+        # Each flow applies `stall_timeout` itself, since its response may outlast its stream.
         self._settings = ConnectionSettings(
-            client=False, stall_timeout=self.config.stall_timeout, receive_timeout=self.config.receive_timeout
+            client=False, stall_timeout=None, receive_timeout=self.config.receive_timeout
         )
         self._loop: asyncio.AbstractEventLoop | None = None
         self._unpacker: Unpacker
@@ -114,7 +115,7 @@ class AsgiServer(Server):
         backlog.owner = peer.host
         stream = Carrier(flow, self._settings, backlog, peer, self._unpacker).open()
         stream.head = request.block
-        return await flow.serve(stream, self._accept, receive, send)
+        return await flow.serve(stream, self._accept, receive, send, self.config.stall_timeout)
 
     async def __aenter__(self) -> AsgiServer:
         return self
@@ -257,10 +258,15 @@ def _method_path(scope: Mapping[str, Any]) -> str:
     A method has one spelling, so that nobody bypasses a proxy's rule for its path.
     """
     whole: str = scope["path"]
+    spelled = (scope.get("raw_path") or b"").partition(b"?")[0]
+    if whole.endswith("/") and b"//" not in spelled and b"%" not in spelled:
+        # Litestar appends a slash that the client has not sent, and a mount at its root also removes the first slash.
+        trimmed = "/" + whole.strip("/")
+        if spelled.decode("latin-1").endswith(trimmed):
+            whole = trimmed
     path = "/" + "/".join(whole.split("/")[-2:])
     root = scope.get("root_path", "").rstrip("/")
-    spelled = scope.get("raw_path") or b""
-    is_escaped = b"%" in spelled and b"%" in b"".join(spelled.partition(b"?")[0].split(b"/")[-2:])
+    is_escaped = b"%" in spelled and b"%" in b"".join(spelled.split(b"/")[-2:])
     if is_escaped or whole not in (path, root + path):  # servers differ in whether `path` includes the root
         raise HttpRefusal(404, f"no method at {quote(whole)}; the paths here are {root}/package.Service/Method")
     return path

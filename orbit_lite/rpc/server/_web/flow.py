@@ -15,8 +15,10 @@ from orbit_lite.background import create_task
 from orbit_lite.rpc.link._budget import Reply
 from orbit_lite.rpc.link._carrier import WINDOW, Flow, deliver
 from orbit_lite.rpc.link.stream import SLICE, ConnectionEnded, Stream
-from orbit_lite.rpc.link.waiting import Watchers
+from orbit_lite.rpc.link.waiting import PACE, Watchers
+from orbit_lite.rpc.server._http1 import CONNECTION
 from orbit_lite.rpc.server._web.responses import LINGER, Receive, Send, body_event, start_event
+from orbit_lite.rpc.server._web.stalls import limit_stalls
 from orbit_lite.rpc.wire._grpc_web import UNBUFFERED
 from orbit_lite.rpc.wire._web_forms import ConnectUnary, Form
 from orbit_lite.rpc.wire.errors import StatusReply
@@ -44,6 +46,8 @@ class ServerFlow(Flow):
         self._pieces: list[bytes] = []  # of the response's messages, not written yet
         self._tail: Headers = ()  # the call has ended once it is set
         self._missing = 0  # bytes that the response's last message lacks
+        self._holds_reply = False  # whether the large reply of a call that has ended is being written
+        self._error: Exception | None = None  # what `receive` has raised during the call
         self._reader = Watchers()
         self._writer = Watchers()
 
@@ -87,22 +91,42 @@ class ServerFlow(Flow):
 
     # ---------------------------------------------------------------- for the server
 
-    async def serve(self, stream: Stream, accept: Callable[[Stream], None], receive: Receive, send: Send) -> None:
-        """Pass the stream to `accept`, and return when the response is written or the client has left."""
+    async def serve(
+        self,
+        stream: Stream,
+        accept: Callable[[Stream], None],
+        receive: Receive,
+        send: Send,
+        stall_timeout: float | None,
+    ) -> None:
+        """Pass the stream to `accept`, and return when the response is written, or the client has left or stalled."""
+        reference = (self.asgi_scope.get("state") or {}).get(CONNECTION)
+        connection = None if reference is None else reference()
+        if connection is not None:
+            connection.has_running_call = self._is_running
+        self.due_since = stream.connection.last_received
         reading = create_task(self._read(stream, receive), loop=stream.loop)  # first, so the handler finds its request
         try:
             accept(stream)
-            await self._write(stream, send)
-        except OSError:
-            pass  # the client has left, or has stalled
+            if stall_timeout is None:
+                await self._write(stream, send)
+            else:
+                async with limit_stalls(send, stall_timeout, connection) as limited_send:
+                    await self._write(stream, limited_send)
+        except OSError:  # the client has left, or has stalled
+            if connection is not None:
+                connection.abort()
         finally:
             if not self._tail or self.is_paused:  # then a task may wait to send
                 stream.fail(ConnectionEnded("the HTTP request has ended"))
             if not reading.done():
                 reading.cancel()
                 await asyncio.wait([reading])
-        if not reading.cancelled():
-            reading.result()  # middleware may raise in `receive`, and expects to get its error back
+        if self._error is not None:
+            raise self._error  # middleware may raise in `receive`, and expects to get its error back
+
+    def _is_running(self) -> bool:
+        return not self._tail or self._holds_reply
 
     async def _read(self, stream: Stream, receive: Receive) -> None:
         """Pass the request's body to the stream. Then cancel the call if the client leaves."""
@@ -122,6 +146,9 @@ class ServerFlow(Flow):
                     await self._reader.wait()
             while not self._tail and (await receive())["type"] != "http.disconnect":
                 await self._reader.wait()  # middleware that has read the body may repeat it forever
+        except Exception as error:  # noqa: BLE001  # `serve` raises it
+            if not self._tail:  # else the call has its answer, and the body was only being dropped
+                self._error = error
         finally:
             if counted:
                 stream.free(counted)
@@ -131,6 +158,8 @@ class ServerFlow(Flow):
             self._writer.wake()
 
     def _feed(self, stream: Stream, data: bytes, *, ends: bool) -> None:
+        if not ends:
+            self.due_since = min(stream.loop.time(), self.due_since + len(data) / PACE)
         try:
             data = b"" if self._tail else self._form.feed(bytes(data), ends)
         except ValueError as error:
@@ -143,6 +172,8 @@ class ServerFlow(Flow):
         needs_status = isinstance(self._form, ConnectUnary)
         while not self._tail and (needs_status or not self._head):
             await self._writer.wait()
+        if self._error is not None:
+            return  # the middleware that has raised it answers
         if self._tail and (needs_status or not self._missing):
             last = await self._write_whole(stream, send)
         else:
@@ -182,8 +213,8 @@ class ServerFlow(Flow):
             return body
         # The ASGI server would buffer all of a large body. Here it stays within the budget and `stall_timeout`.
         backlog = stream.connection.backlog
-        patience = stream.connection.settings.stall_timeout
-        async with asyncio.timeout(patience) as limit:
+        async with asyncio.timeout(None) as limit:
+            self._holds_reply = True
             stream.on_failure = lambda: None if limit.expired() else limit.reschedule(0.0)
             backlog.begin_reply(stream, Reply(None, size, 0))
             stream.hold(size)
@@ -192,9 +223,8 @@ class ServerFlow(Flow):
                 for at in range(0, size, WINDOW):
                     await send(body_event(body[at : at + WINDOW], ends=False))
                     backlog.moved += WINDOW
-                    if patience is not None and stream.failure is None:
-                        limit.reschedule(stream.loop.time() + patience)
             finally:
+                self._holds_reply = False
                 stream.on_failure = None
                 backlog.forget(stream)
         return b""

@@ -70,7 +70,7 @@ async def answer(receive: Receive, send: Send, start: dict[str, Any], body: byte
     with suppress(OSError):  # how newer ASGI servers say that the client has left
         await send(start)
         await send(body_event(body, ends=False))
-        with suppress(TimeoutError):
+        with suppress(Exception):  # the time is over, or middleware refuses the body, which changes no answer
             async with asyncio.timeout(LINGER):
                 while (await receive()).get("more_body"):
                     pass
