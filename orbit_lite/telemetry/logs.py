@@ -57,6 +57,8 @@ _TRANSPORTS = ("grpclib", "h2", "hpack")
 
 #: Longest message or traceback in the output, in characters.
 _LONGEST = 16_384
+#: Most exceptions that are shown of one group, as in Python's own tracebacks.
+_MAX_MEMBERS = 15
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
@@ -158,13 +160,20 @@ def _fields(record: logging.LogRecord) -> Iterator[tuple[str, str | int | float 
         yield "stack", _shown(record, record.stack_info)
 
 
-def _chain(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield an exception and its causes, as tracebacks show them."""
+def _chain(first: BaseException) -> Iterator[tuple[str, BaseException]]:
+    """Yield an exception, its causes and the members of groups, each after the word that says how it is related."""
     seen: set[int] = set()
-    while error is not None and id(error) not in seen:
+    pending: list[tuple[str, BaseException | None]] = [("", first)]
+    while pending:
+        relation, error = pending.pop()
+        if error is None or id(error) in seen:
+            continue
         seen.add(id(error))
-        yield error
-        error = error.__cause__ if error.__cause__ is not None or error.__suppress_context__ else error.__context__
+        yield relation, error
+        cause = error.__cause__ if error.__cause__ is not None or error.__suppress_context__ else error.__context__
+        pending.append(("from ", cause))
+        if isinstance(error, BaseExceptionGroup):
+            pending += [("with ", member) for member in reversed(error.exceptions[:_MAX_MEMBERS])]
 
 
 #: The folder of this package.
@@ -203,7 +212,7 @@ class TextFormatter(logging.Formatter):
         parts += [f"{name}={_bare(value)}" for name, value in _fields(record)]
         error = record.exc_info[1] if record.exc_info else None
         if error is not None and not self._for_people:
-            parts.append("| " + " | from ".join(_compact(record, link) for link in _chain(error)))
+            parts += [f"| {relation}{_compact(record, link)}" for relation, link in _chain(error)]
         line = " ".join(parts)
         return f"{line}\n{_traceback(record, error)}" if error is not None and self._for_people else line
 
