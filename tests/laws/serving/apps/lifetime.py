@@ -19,10 +19,18 @@ POOL = ProcessPoolExecutor(1)
 UNFLUSHED = Path("unflushed").open("a", encoding="utf-8")  # noqa: SIM115
 
 
+def copy_of_socket(descriptor):
+    was_blocking = os.get_blocking(descriptor)
+    try:
+        return socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM)
+    finally:
+        os.set_blocking(descriptor, was_blocking)  # PyPy has made the original blocking, too
+
+
 def options_of_connection(peer_port):
     """Return TCP_NODELAY, SO_KEEPALIVE and TCP_KEEPIDLE of the socket that this process has accepted from a port."""
-    for descriptor in range(3, 256):
-        with suppress(OSError), socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as sock:
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        with suppress(OSError), copy_of_socket(descriptor) as sock:
             if sock.getpeername()[1:2] == (peer_port,):
                 return [
                     sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY),
