@@ -11,6 +11,9 @@ from orbit_lite import OrbitNode
 from tests.client import on_other_loops
 from tests.client.test_ending_loops import Bell
 
+#: rloop leaves sockets of its own unclosed.
+WARNINGS = "-Walways::ResourceWarning", "-Wignore::ResourceWarning:rloop.loop"
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("runner", on_other_loops.RUNNERS)

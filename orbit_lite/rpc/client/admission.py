@@ -143,7 +143,7 @@ class Admission:
             self._timer = None
         if self.line and self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self.limit.doubles_at - now, self._advance, True, context=Context())
+            self._timer = loop.call_later(max(0.0, self.limit.doubles_at - now), self._advance, True, context=Context())
 
     def succeeded(self, started: float, *, is_limited: bool = False) -> None:
         """Update the circuit breaker and the concurrency limit after the endpoint has served a call.

@@ -72,7 +72,8 @@ class Expiry:
     def _look_at(self, when: float) -> None:
         self.stop()
         self.earliest = when
-        self._handle = self.loop.call_later(when + TICK - monotonic(), self._look, context=Context())
+        delay = max(0.0, when + TICK - monotonic())  # trio-asyncio refuses a negative delay
+        self._handle = self.loop.call_later(delay, self._look, context=Context())
 
     def stop(self) -> None:
         """Cancel the timer: nothing expires any more."""

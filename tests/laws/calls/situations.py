@@ -174,13 +174,23 @@ LIBRARIES = {
 RUNNERS = LIBRARIES | {"subclass": lambda work: run_and_close(ForeignLoop(), work)}
 
 
-def other_loop(run, cell, probe, *, after_shutdown=False):
+async def shut_down_generators(cell):
+    await cell.echo()
+    await asyncio.get_running_loop().shutdown_asyncgens()
+
+
+async def restart(cell):
+    await cell.echo()
+    cell.server.restart()
+    time.sleep(LONG_TURN)  # noqa: ASYNC251
+
+
+def other_loop(run, prepare, cell, probe):
     async def work():
         loop = asyncio.get_running_loop()
         loop.run_forever = partial(run_again, loop.run_forever)
-        if after_shutdown:
-            await cell.echo()
-            await loop.shutdown_asyncgens()
+        if prepare is not None:
+            await prepare(cell)
         await probe()
 
     def run_again(run_forever):
@@ -200,6 +210,7 @@ SITUATIONS = {
     "fork-idle": child_of_idle_parent,
     "fork-busy": child_of_busy_parent,
     "fork-dialling": child_of_dialling_parent,
-    **{name: partial(other_loop, run) for name, run in RUNNERS.items()},
-    **{f"{name}-after_shutdown": partial(other_loop, run, after_shutdown=True) for name, run in RUNNERS.items()},
+    **{name: partial(other_loop, run, None) for name, run in RUNNERS.items()},
+    **{f"{name}-after_shutdown": partial(other_loop, run, shut_down_generators) for name, run in RUNNERS.items()},
+    **{f"{name}-restart": partial(other_loop, run, restart) for name, run in LIBRARIES.items()},
 }
