@@ -376,6 +376,8 @@ def limit_of(timeout: Duration | None) -> float | None:
 
     Raises ConfigurationError if the argument is not a valid duration.
     """
+    if (type(timeout) is float or type(timeout) is int) and timeout > 0:  # for speed, since each call comes here
+        return float(timeout)
     return None if timeout is None else seconds_of(timeout, "timeout")
 
 
