@@ -52,6 +52,13 @@ def test_no_module_enters_a_package_that_imports_its_submodules_through_a_submod
     assert faults == []
 
 
+def test_each_module_enters_grpclib_through_the_same_submodule_as_betterproto():
+    """grpclib's `__init__` imports `const` and `exceptions`. Threads that all begin with `const` take turns."""
+    entry = re.compile(r"^(?:from|import) (grpclib(?:\.const|\.exceptions)?)\s", re.MULTILINE)
+    found = {path: entry.search(path.read_text(encoding="utf-8")) for path in ROOT.rglob("*.py")}
+    assert [path for path, first in found.items() if first and first[1] != "grpclib.const"] == []
+
+
 @pytest.mark.slow
 @pytest.mark.pypy
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import StreamTerminatedError
 
 from orbit_lite import errors

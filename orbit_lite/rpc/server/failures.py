@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import cast
 
+import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError, StreamTerminatedError  # generated services raise the first, as users do
 
 from orbit_lite._system import in_forked_child

@@ -12,6 +12,7 @@ from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 import betterproto
+import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError
 
 from orbit_lite.codec import binary
