@@ -115,7 +115,10 @@ class EndpointGroup:
                 task.cancel()
             self._claim.holders.clear()
             self._drop_remains()
-        if self._claim.take() and not self._is_closed:
+        previous = self._claim.loop
+        has_remains = self._claim.take()
+        was_closed = previous is not None and previous.is_closed()  # the members may not have heard of that
+        if (has_remains or was_closed) and not self._is_closed:
             self._drop_remains()
 
     def _drop_remains(self) -> None:
