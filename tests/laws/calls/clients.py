@@ -83,4 +83,6 @@ CLIENTS = {
     "grpcio": lambda server: Blocking(grpc.insecure_channel(f"127.0.0.1:{server.port}")),
     "aio": lambda server: Aio(grpc.aio.insecure_channel(f"127.0.0.1:{server.port}")),
     "web": lambda server: Native(Channel.from_url(f"grpc-web+http://127.0.0.1:{server.web_port}")),
+    "grpcio_web": lambda server: Blocking(grpc.insecure_channel(f"grpc-web+http://127.0.0.1:{server.web_port}")),
+    "aio_web": lambda server: Aio(grpc.aio.insecure_channel(f"grpc-web+http://127.0.0.1:{server.web_port}")),
 }
