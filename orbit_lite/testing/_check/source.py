@@ -53,7 +53,8 @@ class Source:
                     if method.server_streaming:
                         return [f"call = {start}", f"{variable} = {replies}"]
                     return [f"{variable} = await {start}"]
-        kind = f"{self._class(Cardinality)}.{Cardinality((method.client_streaming, method.server_streaming)).name}"
+        sides = "_".join("STREAM" if many else "UNARY" for many in (method.client_streaming, method.server_streaming))
+        kind = f"{self._class(Cardinality)}.{sides}"
         types = f"{self._class(method.request_type)}, {self._class(method.reply_type)}"
         return [
             f"async with channel.request({method.path!r}, {kind}, {types}{options}) as call:",
