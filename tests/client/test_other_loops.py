@@ -24,7 +24,7 @@ async def test_each_loop_closes_its_connections_and_the_next_loop_works(runner):
     async with OrbitNode(port=0, actors=[Bell]) as node:
         command = (
             sys.executable,
-            "-Walways::ResourceWarning",
+            *WARNINGS,
             on_other_loops.__file__,
             runner,
             f"http://127.0.0.1:{node.server.port}",
