@@ -5,8 +5,10 @@ This file has the facts that every client needs, because each further module mak
 
 from __future__ import annotations
 
+import math
 import os
 import socket
+import struct
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,6 +27,7 @@ __all__ = [
     "forgive_resets",
     "in_forked_child",
     "need_posix",
+    "time_since_progress",
     "unix_family",
 ]
 
@@ -39,6 +42,8 @@ PROBE_IDLE_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", getattr(s
 PROBE_INTERVAL_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPINTVL", None)
 #: The TCP option for the milliseconds after which Linux gives up a peer that acknowledges nothing.
 USER_TIMEOUT_OPTION: Final[int | None] = getattr(socket, "TCP_USER_TIMEOUT", None)
+#: tcpi_last_data_sent, tcpi_last_ack_recv and tcpi_notsent_bytes of Linux's `struct tcp_info`.
+_TCP_INFO = struct.Struct("=44xI8xI84xI")
 
 
 def count_resent(connection: socket.socket) -> int | None:
@@ -48,6 +53,23 @@ def count_resent(connection: socket.socket) -> int | None:
         with suppress(OSError):
             count = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)[100:]  # tcpi_total_retrans
     return int.from_bytes(count, sys.byteorder) if count else None
+
+
+def time_since_progress(connection: socket.socket | None) -> float:
+    """Return the seconds since the peer last took some of the bytes that wait in a socket.
+
+    A socket buffers megabytes, and accepts more only when a large part of them has left. So writes alone cannot tell a
+    slow reader from a reader that has stopped.
+
+    Return infinity if no bytes wait, or if the system does not tell. Only Linux tells.
+    """
+    if sys.platform == "linux" and connection is not None:
+        with suppress(OSError, ValueError, struct.error):  # the socket is closed, or is not of TCP
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            since_sent_ms, since_acknowledged_ms, unsent_bytes = _TCP_INFO.unpack(info)
+            if unsent_bytes:  # a dead peer is sent data again, and a stalled peer acknowledges probes
+                return float(max(since_sent_ms, since_acknowledged_ms)) / 1000
+    return math.inf
 
 
 def in_forked_child(reset: Callable[[], object]) -> None:

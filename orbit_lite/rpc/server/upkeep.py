@@ -56,6 +56,9 @@ class Upkeep:
         """
         config = self._config
         for connection in list(connections):
+            if connection.ended and config.max_connection_idle is not None:
+                connection._abort_if_unread(config.max_connection_idle)  # else its socket would wait for ever
+                continue
             age = now - connection.made_at
             limit = self._age_limit(connection)
             if limit is not None and age >= limit:

@@ -12,7 +12,7 @@ from typing import Any
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from orbit_lite._runtime.loop_hooks import reset_after_fork
-from orbit_lite._system.progress import time_since_progress
+from orbit_lite._system import time_since_progress
 from orbit_lite.rpc.link._budget import PATIENCE
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.sockets import disconnect, tune, unmapped
