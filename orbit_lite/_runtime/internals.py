@@ -238,10 +238,17 @@ def close_own_socket(transport: Any) -> bool:
     return True
 
 
+def finish_closing_transports(loop: asyncio.AbstractEventLoop) -> None:
+    """Close the sockets that a selector loop would close in its next turn, for a loop that will not run again."""
+    for transport in list(getattr(loop, "_transports", {}).values()):
+        if transport.is_closing():
+            close_own_socket(transport)
+
+
 def abandon_task(task: Any) -> None:
     """End the coroutine of a task whose loop will not run again, and keep the task's finalizer from complaining."""
     task._log_destroy_pending = False
-    with suppress(RuntimeError):  # its cleanup has tried to use the loop
+    with suppress(Exception):  # its cleanup may need the loop, and a program's resolver may raise anything
         task.get_coro().close()
 
 

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._runtime.futures import settle
-from orbit_lite._runtime.internals import abandon_task, running_loop
+from orbit_lite._runtime.internals import abandon_task, finish_closing_transports, running_loop
 from orbit_lite._runtime.nesting import is_known
 from orbit_lite.background import create_task, in_forked_child
 
@@ -132,6 +132,7 @@ class _Hook:
         for future in list(self.pending):
             if isinstance(future, asyncio.Task):
                 abandon_task(future)
+        finish_closing_transports(self._loop)  # such as those of the dials that have just ended
 
     def _run_to_end_all(self) -> None:
         loop = self._loop

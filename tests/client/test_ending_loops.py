@@ -352,6 +352,16 @@ async def test_a_connection_adds_no_task_to_another_librarys_loop(servers):
     assert await asyncio.to_thread(end_by_foreign_runner, count_tasks()) == 1
 
 
+@pytest.mark.parametrize("make_client", [channel, channel_with_name_and_tls])
+async def test_another_librarys_loop_leaves_no_socket_of_a_dial_unclosed(servers, make_client, recwarn):
+    call, close, _ = make_client(servers)
+    for turns in range(16):
+        finalize(await asyncio.to_thread(end_by_foreign_close, begin_calls(call, turns)))
+    await close()
+    gc.collect()
+    assert [str(warning.message) for warning in recwarn if warning.category is ResourceWarning] == []
+
+
 def finalize(tasks):
     """End abandoned tasks as the garbage collector does, but begin at the outermost coroutine.
 

@@ -102,7 +102,7 @@ async def connect_to_any(addresses: Sequence[SocketAddress]) -> socket.socket:
     try:
         while untried or running:
             if untried:
-                running.add(create_task(connect(untried.pop(0))))
+                running.add(cancel_before_close(create_task(connect(untried.pop(0)))))
             delay = ATTEMPT_DELAY if untried else None
             done, _ = await asyncio.wait(running, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
             for attempt in done:
@@ -114,6 +114,9 @@ async def connect_to_any(addresses: Sequence[SocketAddress]) -> socket.socket:
                 else:
                     sockets.remove(winner)
                     return winner
+    except GeneratorExit:  # the loop will not run again
+        close_losers(None)
+        raise
     finally:
         for attempt in running:
             attempt.cancel()
