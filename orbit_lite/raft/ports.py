@@ -238,7 +238,10 @@ class LogStore(Protocol):
         ...
 
     def remember_peer(self, node_id: NodeId, store_id: str | None) -> None:
-        """Remember a peer's store id, or forget the peer (None) because it was removed from the cluster."""
+        """Remember a peer's store id, or forget the peer (None) because it was removed from the cluster.
+
+        Store the text as it is. Under one id that no peer has, Raft saves a longer text that lists past removals.
+        """
         ...
 
     def close(self) -> None:

@@ -57,7 +57,6 @@ class Replica:
     fetcher: StateFetcher
     _: KW_ONLY
     metrics: RaftMetrics
-    applied: Callable[[LogEntry], None]  # called after each entry that may be a configuration
     in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]  # runs a task whose failure is the node's failure
     wake: Callable[[], None]  # called when the core has new work for the driver
@@ -135,8 +134,6 @@ class Replica:
             proposals.applied(entry.term, entry.index, outcome := machines.apply(entry))
             if proposals.batches:
                 proposals.recognise(entry.command, outcome)
-            if entry.index <= self.core.log.configuration_index:
-                self.applied(entry)
             self._time_left = end - clock()
             if self._time_left <= 0:
                 self._loop.call_later(_REST, self._end_rest, context=Context())

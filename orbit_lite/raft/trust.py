@@ -58,6 +58,7 @@ __all__ = [
 CLUSTER = "orbit-cluster"
 FOUNDING = "orbit-raft-founding"
 NODE = "orbit-raft-node"
+REMOVAL = "orbit-raft-removal"
 STORE = "orbit-raft-store"
 TO_NODE = "orbit-raft-to-node"
 TO_STORE = "orbit-raft-to-store"
@@ -67,7 +68,7 @@ _SAFE = "!\"#$&'()*+,/:;<=>?@[\\]^`{|}"
 
 #: Later than every real incarnation of a store.
 _NO_INCARNATION = (1 << 63) - 1
-_INCARNATION_DIGITS = 19
+_MOST_DIGITS = 19
 
 _WHAT_TO_DO = "remove it from the cluster, then add it again with an empty directory"
 
@@ -91,6 +92,7 @@ class Introduction:
         kinds: the kinds of log entries that the node can apply, mostly names of state machines.
         lacks: why the node does not have the whole replicated state yet; empty once it does.
         addresses: the addresses that the node uses for those members whose addresses are not in the configuration.
+        removals: for each member whose name was removed and added again, the index of the entry that last removed it.
     """
 
     cluster_id: str
@@ -102,6 +104,7 @@ class Introduction:
     kinds: frozenset[str] = frozenset(LiteKind)  # earlier versions send none, and know these
     lacks: str = ""
     addresses: Mapping[str, str] = field(default_factory=dict)
+    removals: Mapping[str, int] = field(default_factory=dict)
 
 
 # ---------------------------------------------------------------- stores and their incarnations
@@ -134,7 +137,7 @@ def _parts(store: str) -> tuple[str, int, str]:
     """
     store_id, slash, incarnation = store.rpartition("/")
     number, dash, random_part = incarnation.partition("-")
-    if slash and dash and number.isascii() and number.isdigit() and len(number) <= _INCARNATION_DIGITS:
+    if slash and dash and number.isascii() and number.isdigit() and len(number) <= _MOST_DIGITS:
         return store_id, int(number), random_part
     return store, 0, ""
 
@@ -273,6 +276,12 @@ def check_sender(
     check_founding(node_id, _read(metadata, FOUNDING) or "", founding)
     check_store(node_id, store, known.get(node_id), "sender")
     return node_id, store
+
+
+def reported_removal(metadata: Said) -> int:
+    """Return the index of the entry that removed the member that a request's sender has replaced, or else 0."""
+    text = _read(metadata, REMOVAL) or ""
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= _MOST_DIGITS else 0
 
 
 def check_receiver(metadata: Said, node_id: NodeId, store: str) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, HardState, SnapshotMeta, Stored
+from orbit_lite.raft._members.removals import REMOVALS
 from orbit_lite.storage import contents, snapshots
 from orbit_lite.storage.database import Database, exists, lock_folder, read_only
 from orbit_lite.storage.files import Lock, as_store_failure
@@ -77,7 +78,7 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
         snapshot=stored.snapshot,
         incoming=stored.incoming,
         configuration=latest_configuration(stored.snapshot, stored.entries),
-        peers=state.peers,
+        peers={node_id: store for node_id, store in state.peers.items() if node_id != REMOVALS},
         file_bytes=sizes,
     )
 

@@ -107,6 +107,7 @@ CASES = [
             NAMES,
             st.none() | st.tuples(NUMBERS, NUMBERS),
             st.dictionaries(NAMES, NAMES, max_size=4),
+            removals=st.dictionaries(NAMES, NUMBERS, max_size=4),
         ),
     ),
     Case(raft_lite.PreVoteRequestConverter, lite.BallotRequest, orbit.pre_vote_requests()),

@@ -3,13 +3,16 @@
 The log's address counts. But a program may have moved a member only in its own table of addresses, and a cluster whose
 majority has moved has no leader that could change the log. So until the member has answered at the log's address, the
 program's address is dialled whenever the member identifies itself there.
+
+A removed process of the same name may still run at the program's address. So that address is never dialled for a
+learner or a replacement whose store is not known yet.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Protocol, runtime_checkable
 
@@ -45,6 +48,7 @@ async def override_address(
     *,
     check: Callable[[Introduction], None],
     is_current: Callable[[], bool],
+    is_recognisable: Callable[[], Awaitable[bool]],
 ) -> None:
     """Give a transport a member's address from the log, by the rule of this module.
 
@@ -52,6 +56,7 @@ async def override_address(
         logged: the member's address in the log.
         check: raises OrbitError if an answer is not from this member.
         is_current: returns whether the log still has that address.
+        is_recognisable: returns whether `check` can tell the member from a removed process.
     """
 
     async def answers_at(address: str) -> bool:
@@ -75,7 +80,7 @@ async def override_address(
     dialled = logged
     for rounds in count(1):
         is_settled = await answers_at(logged)
-        chosen = given if not is_settled and await answers_at(given) else logged
+        chosen = given if not is_settled and await is_recognisable() and await answers_at(given) else logged
         if not is_current() or table.addresses().get(node_id) != dialled:
             return  # the log or the program has named another address meanwhile
         dialled = chosen

@@ -14,8 +14,9 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.errors import NodeNotFound, OrbitError
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.raft._members.addresses import AddressTable, override_address
+from orbit_lite.raft._members.removals import Removals
 from orbit_lite.raft._members.vouching import Vouching
-from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped
+from orbit_lite.raft.core.errors import ClusterMismatch, MachineMissing, NotLeader, ProposalDropped, WipedNode
 from orbit_lite.raft.core.messages import Configuration
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.core.quorum import is_majority
@@ -26,7 +27,7 @@ __all__ = ["Peers"]
 
 _log = logging.getLogger("orbit_lite.raft")
 
-#: Delays between the rounds in which a node asks for the addresses that it lacks.
+#: Delays between the rounds in which a node asks for the addresses or the removals that it lacks.
 _SEARCH = Backoff(0.2, 30.0)
 
 
@@ -53,6 +54,7 @@ class Peers:
         self._asking = self.transport if isinstance(self.transport, AskingTransport) else None
         self._configuration: Configuration | None = None
         self._vouching = Vouching(self.cluster_id)
+        self.removals = Removals(self.core, self.store, self.in_thread)
         self._search: asyncio.Task[None] | None = None
         self._meetings: dict[NodeId, asyncio.Task[OrbitError | None]] = {}
         self._surveys: dict[str, asyncio.Task[OrbitError | None]] = {}  # by kind, for the current members
@@ -69,6 +71,14 @@ class Peers:
         if address and node_id != self._node_id and self._lite is not None:
             await self._lite.update_node_address(node_id, address)
 
+    async def expect(self, node_id: NodeId, address: str) -> None:
+        """Prepare for adding a node, so that not even the first request goes to a removed process of the same name."""
+        await self.in_thread(self.store.peers)  # waits until the removed process's store is forgotten
+        if isinstance(self.transport, AddressTable) and not self.core.is_member(node_id):
+            address = address or self.transport.addresses().get(node_id, "")
+            await self.transport.update_node_address(node_id, "")  # closes the connections, even to the same address
+            await self.transport.update_node_address(node_id, address)
+
     def follow(self, configuration: Configuration) -> None:
         """Adapt to a new Raft configuration, mainly by passing the members' changed addresses to the transport."""
         before, self._configuration = self._configuration, configuration
@@ -80,8 +90,8 @@ class Peers:
         if leader is not None and leader not in self.store.peers() and (store := self._vouching.store_of(leader)):
             # `admit` has checked it. `meet` would ask at the leader's address, and fail for good if that changes first.
             self.spawn(self.remember(leader, store))
-        self._vouching.is_replaced_by(member.node_id for member in configuration.members)
         old = {member.node_id: member.address for member in before.members} if before is not None else {}
+        self._vouching.is_replaced_by([*old, *configuration.voters, *configuration.learners])
         for member in configuration.members:
             if member.address != old.get(member.node_id):
                 self.spawn(self._take_address(member.node_id, member.address))
@@ -95,9 +105,17 @@ class Peers:
             member = self.core.configuration.member(node_id)
             return member is not None and member.address == address
 
+        async def is_recognisable() -> bool:
+            await self._ask_for_removals()
+            if node_id in await self.in_thread(self.store.peers):  # in the thread, where a removal may be waiting
+                return True
+            return node_id in self.core.configuration.voters and not self.removals.index_of(node_id)
+
         if address and node_id != self._node_id and isinstance(self.transport, AddressTable):
             check = partial(self._check_identity, node_id)
-            await override_address(self.transport, node_id, address, check=check, is_current=is_current)
+            await override_address(
+                self.transport, node_id, address, check=check, is_current=is_current, is_recognisable=is_recognisable
+            )
         else:
             await self.locate(node_id, address)
 
@@ -125,7 +143,7 @@ class Peers:
         """
         for rounds in count(1):
             for said in await transport.ask_around():
-                if (said.cluster_id, said.founding) == (self.cluster_id, self.core.configuration.founding):
+                if self._is_of_cluster(said):
                     for node_id in self._unlocated():
                         await self.locate(node_id, said.addresses.get(str(node_id), ""))
             if not self._unlocated():
@@ -136,6 +154,7 @@ class Peers:
 
     def introduction(self) -> Introduction:
         """Return the description of this node that peers get when they ask who it is."""
+        removals = self.removals.of_members()  # first, so that no store is from before its name's removal
         core, stores = self.core, self.store.peers()
         mine = store_name(self.store.store_id, self.store.life)
         members = {str(member.node_id): stores.get(member.node_id, "") for member in core.configuration.members}
@@ -144,7 +163,9 @@ class Peers:
         position = core.term, core.log.durable
         addresses = {str(node_id): address for node_id, address in self.unlisted().items() if address}
         founding = core.configuration.founding
-        return Introduction(self.cluster_id, name, mine, founding, position, members, self.kinds, addresses=addresses)
+        return Introduction(
+            self.cluster_id, name, mine, founding, position, members, self.kinds, addresses=addresses, removals=removals
+        )
 
     def admit(self, node_id: NodeId, store: str) -> None:
         """Check that a calling node is a member, according to this node's configuration or to another member's.
@@ -152,8 +173,12 @@ class Peers:
         If it is not, raise ClusterMismatch. Also start asking the known nodes for their lists of members, in case this
         node's information is out of date.
         """
-        if self.core.is_member(node_id) or self._vouching.counts(node_id, store):
-            return
+        try:
+            if self.core.is_member(node_id) or self._vouching.counts(node_id, store):
+                return
+        except WipedNode:
+            self.ask_around()  # the member may have been replaced since the last round
+            raise
         refusal = self._vouching.refusal(node_id, self._node_id, knows_leader=self.core.leader is not None)
         self.ask_around()
         raise refusal
@@ -190,7 +215,7 @@ class Peers:
             said.node_id
             for said in (*self._answers, *map(transport.heard_from, configuration.voters))
             if said is not None
-            and (said.cluster_id, said.founding) == (self.cluster_id, configuration.founding)
+            and self._is_of_cluster(said)
             and said.position is not None
             and said.position[1] >= index
             and str(self._node_id) not in said.members
@@ -322,6 +347,7 @@ class Peers:
         try:
             if self._asking is not None:
                 said = await self._asking.ask_who(node_id)
+                await self.learn_removals(said)
                 self._check_identity(node_id, said)
                 store = said.store
         except NodeNotFound:
@@ -353,15 +379,45 @@ class Peers:
         if node_id not in self.store.peers() or store == without_future(store):
             await asyncio.shield(writing)
 
-    async def forget_strangers(self, *configurations: Configuration) -> None:
-        """Forget the log stores of former members, which are the nodes that are in none of the configurations.
+    # ------------------------------------------------------------ replacements: see `Removals`
 
-        Such a node can then join again with a new store, which would otherwise be refused as a loss of data.
+    async def learn_removals(self, said: Introduction) -> None:
+        """Save the removals that another node of this cluster reports in its self-description `said`."""
+        if said.removals and self._is_of_cluster(said) and said.node_id != str(self._node_id):
+            await asyncio.shield(self.spawn(self.removals.take_from_peer(said)))
+
+    def _is_of_cluster(self, said: Introduction) -> bool:
+        return (said.cluster_id, said.founding) == (self.cluster_id, self.core.configuration.founding)
+
+    async def search_removals(self) -> None:
+        """Keep asking for the removals that the snapshot covers, until a node with that part of the log answers."""
+        for rounds in count(1):
+            if await self._ask_for_removals():
+                return
+            await asyncio.sleep(_SEARCH.after(rounds, 0.5))
+
+    async def _ask_for_removals(self) -> bool:
+        """Make one round of `search_removals`, and return whether that was enough."""
+        snapshot = self.core.snapshot
+        if self._asking is None or snapshot is None:
+            return True
+        answers = [said for said in await self._asking.ask_around() if self._is_of_cluster(said)]
+        for said in answers:
+            await self.learn_removals(said)
+        return any(said.position is None or said.position[1] >= snapshot.index for said in answers)
+
+    def note_replacement(self, node_id: NodeId, store: str, removal: int) -> None:
+        """Begin to save a caller's report that it has replaced the member that the entry `removal` has removed.
+
+        The caller is not called back, because this node may know only the removed member's address. Raises a retryable
+        ClusterMismatch until the caller's store is saved.
         """
-        members = {member.node_id for known in configurations for member in known.members}
+        if removal > self.removals.index_of(node_id) and self.core.is_member(node_id):
+            self.spawn(self.removals.take(node_id, removal, store))
+            if self.store.peers().get(node_id) != store:
+                raise ClusterMismatch(f"the store of {node_id} is not noted yet", retryable=True)
 
-        def forget() -> None:
-            for node_id in self.store.peers().keys() - members:
-                self.store.remember_peer(node_id, None)
-
-        await self.in_thread(forget)
+    def has_missed_replacement(self, node_id: NodeId) -> bool:
+        """Return whether a peer still takes this node for the removed member of the same name."""
+        said = None if self._asking is None else self._asking.heard_from(node_id)
+        return said is not None and self.removals.is_missed_by(said)

@@ -83,6 +83,7 @@ class Vouching:
         self._next = now + _PAUSE
         self.has_asked = True
         found: dict[NodeId, str] = {}
+        removals: dict[NodeId, int] = {}
         for said in answers:
             try:
                 node_id = NodeId.parse(said.node_id)
@@ -92,15 +93,21 @@ class Vouching:
             except (ParseError, ClusterMismatch, WipedNode):
                 continue  # it cannot vouch for anybody
             for member, store in members.items():
-                if len(found) < _MOST or member in found:
-                    found[member] = found.get(member) or store
+                if len(found) >= _MOST and member not in found:
+                    continue
+                removal = said.removals.get(str(member), 0)
+                latest = removals.get(member, -1)
+                # A node that has missed a removal lists the store of the removed member.
+                if removal > latest or (removal == latest and not found[member]):
+                    found[member] = store
+                    removals[member] = removal
         if found:
             self._stores = found
 
     def is_replaced_by(self, members: Iterable[NodeId]) -> None:
         """Forget what other nodes have reported about `members`.
 
-        Call this once this node's own Raft configuration lists these members, so that nobody needs to vouch for them.
+        Call this once this node's own Raft configuration lists these members, or has removed them.
         """
         for member in members:
             self._stores.pop(member, None)

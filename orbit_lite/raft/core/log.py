@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import pairwise
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model import (
@@ -173,6 +174,16 @@ class RaftLog:
         """Return the cluster's configuration as of the entry at `index`, from `base_index` to `last_index`."""
         position = bisect_right(self._configurations, index, key=lambda known: known[0])
         return self._configurations[position - 1][1] if position else _UNKNOWN
+
+    def removals(self, after: int, last: int) -> dict[NodeId, int]:
+        """Return the nodes that the entries with `after` < index <= `last` remove, each with its last such index."""
+        return {
+            member.node_id: index
+            for (_, before), (index, configuration) in pairwise(self._configurations)
+            if after < index <= last
+            for member in before.members
+            if configuration.member(member.node_id) is None
+        }
 
     # ------------------------------------------------------------ changes
 

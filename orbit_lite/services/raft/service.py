@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import struct
-from collections.abc import AsyncGenerator, Container, Sequence
+from collections.abc import AsyncGenerator, Container, Mapping, Sequence
 from contextlib import aclosing, closing
 from typing import Any
 
@@ -20,7 +20,7 @@ from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, Par
 from orbit_lite.model import Identity, LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft import ClusterMismatch, NotLeader, ProposalDropped, RaftConsensus, Request, WipedNode
 from orbit_lite.raft.core.follower import NOTICE
-from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
+from orbit_lite.raft.trust import check_receiver, check_sender, is_news, reported_removal, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, Unimplemented, current_call
 from orbit_lite.rpc.server._on_grpclib import for_both_servers
 from orbit_lite.rpc.tls import TlsLike
@@ -139,6 +139,8 @@ class _Gate:
         Raises ClusterMismatch or WipedNode if the identity is refused. The result for valid metadata is cached.
         """
         node, words = self.node, call.metadata.items()
+        if removal := reported_removal(call.metadata):
+            node.peers.note_replacement(*self._check_names(call, {}), removal)
         known = node.store.peers()
         basis = node.node_id, node.cluster_id, node.founding, known
         if basis != self._basis:
@@ -146,15 +148,23 @@ class _Gate:
             self._checked.clear()
         found = self._checked.get(words)
         if found is None:
-            found = check_sender(call.metadata, node.cluster_id, known, founding=node.founding)
-            if found[0] == node.node_id:  # a node never speaks to itself, and remembers no store of its own
-                raise ClusterMismatch(f"another node is called {node.node_id}: give each node an id of its own")
-            check_receiver(call.metadata, node.node_id, store_name(node.store.store_id, node.store.life))
+            found = self._check_names(call, known)
             if len(self._checked) >= _MOST_CHECKED:
                 self._checked.clear()
             self._checked[words] = found
-        check_name(found[0], ClusterMismatch)
+        else:
+            check_name(found[0], ClusterMismatch)  # the certificate is not part of the metadata
         return found
+
+    def _check_names(self, call: CallContext, known: Mapping[NodeId, str]) -> tuple[NodeId, str]:
+        """Check a call's sender against the stores in `known`, and its receiver. Return the sender and its store."""
+        node = self.node
+        sender, store = check_sender(call.metadata, node.cluster_id, known, founding=node.founding)
+        if sender == node.node_id:  # a node never speaks to itself, and remembers no store of its own
+            raise ClusterMismatch(f"another node is called {node.node_id}: give each node an id of its own")
+        check_receiver(call.metadata, node.node_id, store_name(node.store.store_id, node.store.life))
+        check_name(sender, ClusterMismatch)
+        return sender, store
 
     def _log_once(self, error: OrbitError, host: str | None) -> None:
         """Log that a request from `host` was refused with `error`, unless the error is retryable.

@@ -2955,6 +2955,7 @@ class IdentifyResponse(_orbit.Message):
     they know "config", "data", "directory" and "noop".
     lacks: why the node does not have the cluster's whole state yet; empty once it does. Until then it gets no vote.
     addresses: where the node reaches the members that have no address in the configuration.
+    removals: for each member whose name was removed and added again, the index of the entry that last removed it.
     """
 
     node_id: str = _orbit.field(1, 'string')
@@ -2967,6 +2968,7 @@ class IdentifyResponse(_orbit.Message):
     kinds: list[str] = _orbit.field(8, 'string')
     lacks: str = _orbit.field(9, 'string')
     addresses: dict[str, str] = _orbit.field(10, 'map', map_types=('string', 'string'))
+    removals: dict[str, int] = _orbit.field(11, 'map', map_types=('string', 'uint64'))
 
 
 @_orbit.message('orbit.lite.JoinRequest')

@@ -1,0 +1,126 @@
+"""The laws of Raft's members, after any sequence of the manual's operations.
+
+8. Once all is quiet, each member that was added or replaced as the manual says is in consensus, whoever leads.
+9. A removed process never counts as a member again. A voter that has lost its store, and was not replaced, is still
+   refused by every member that knew it.
+"""
+
+import asyncio
+from contextlib import aclosing
+
+import pytest
+from hypothesis import Phase, given, settings
+from hypothesis import seed as with_seed
+from hypothesis import strategies as st
+
+from orbit_lite import NodeId
+from orbit_lite.raft import PreVoteRequest, WipedNode
+from tests.laws.members.cluster import Cluster
+
+pytestmark = [pytest.mark.pypy, pytest.mark.idle_time]
+
+
+async def perform(cluster, steps):
+    """Perform steps such as "stop a, snapshot". Only `add` takes the name of a node that is no member."""
+    for step in steps.split(", "):
+        operation, _, key = step.partition(" ")
+        if not key:
+            await getattr(cluster, operation)()
+        elif operation == "add" or NodeId(key) in cluster.members:
+            await getattr(cluster, operation)(NodeId(key))
+        cluster.check()
+
+
+async def check_laws(cluster):
+    for machine in cluster.members.values():
+        if not machine.is_up:
+            await machine.start()
+    await cluster.write()
+    await check_that_empty_stores_are_refused(cluster)  # first, since a member that leads meets all others anew
+    for machine in cluster.healthy():
+        await cluster.lead(machine.name)
+    cluster.check()
+
+
+async def check_that_empty_stores_are_refused(cluster):
+    for name in cluster.members:
+        *_, added = (machine for machine in cluster.machines if machine.name == name and not machine.is_wiped)
+        wiped = cluster.new_machine(name, cluster.new_address(), is_wiped=True)
+        await wiped.start()
+        for member in cluster.healthy():
+            if added.store.store_id in member.known:
+                with pytest.raises(WipedNode):
+                    await wiped.transport.send_pre_vote(member.name, PreVoteRequest(1, name, 0, 0))
+        await wiped.stop()
+
+
+async def run(folder, reserve_port, founders, steps):
+    async with aclosing(Cluster(folder, reserve_port)) as cluster:
+        await cluster.found(founders)
+        await perform(cluster, steps)
+        await check_laws(cluster)
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+@pytest.mark.parametrize(
+    ("founders", "steps"),
+    [
+        ("abc", "replace a"),
+        ("abc", "replace_elsewhere b"),
+        ("abcde", "stop e, replace b, snapshot"),
+        slow("abcde", "stop e, replace b"),
+        slow("abcde", "stop e, replace b, lead b"),
+        slow("abcde", "stop e, replace_elsewhere b, snapshot, lead b"),
+        slow("abcde", "stop e, replace b, replace_elsewhere b, replace c, lead b"),
+        slow("abcde", "stop e, remove b, snapshot, add b, snapshot, restart a, restart b, restart c, restart d"),
+        slow("abcde", "stop e, replace b, lose_disk c, snapshot"),
+        slow("abcde", "stop e, replace_elsewhere b, stop b, snapshot, restart e, lead e"),
+        slow("abcde", "stop e, stop b, add f, lead f, lose_disk b, snapshot"),
+        slow("abc", "replace b, lead c, lose_disk b, restart a, restart c"),
+        slow("abc", "replace_elsewhere b, stop b, restart c, lead c"),
+        slow("abc", "replace_elsewhere a, lead a, replace_elsewhere b, lead b, replace_elsewhere c"),
+    ],
+)
+async def test_the_laws_hold_after(tmp_path, reserve_port, founders, steps):
+    await run(tmp_path, reserve_port, founders, steps)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("steps", ["restart e, lead e", "snapshot, restart e, lead e"])
+async def test_the_laws_hold_if_a_member_that_was_down_finishes_a_replacement(tmp_path, reserve_port, steps):
+    async with aclosing(Cluster(tmp_path, reserve_port)) as cluster:
+        await cluster.found("abcde")
+        await perform(cluster, "stop e")
+        await cluster.replace_elsewhere(NodeId("b"), meanwhile=lambda: perform(cluster, steps))
+        await check_laws(cluster)
+
+
+OPERATIONS = (
+    "replace",
+    "replace_elsewhere",
+    "stop",
+    "snapshot",
+    "lead",
+    "restart",
+    "lose_disk",
+    "add",
+    "remove",
+    "move",
+)
+STEPS = st.builds("{} {}".format, st.sampled_from(OPERATIONS), st.sampled_from("abcdef"))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.seeds(6, of=24)
+def test_the_laws_hold_after_drawn_operations(tmp_path_factory, reserve_port, seed):
+    @with_seed(seed)
+    @settings(max_examples=6, phases=[Phase.generate])  # elections differ between runs, which would mislead shrinking
+    @given(st.sampled_from(["abc", "abcde", "abcd"]), st.lists(STEPS, min_size=8, max_size=14, unique=True))
+    def check(founders, steps):
+        asyncio.run(run(tmp_path_factory.mktemp("members"), reserve_port, founders, ", ".join(steps)))
+
+    check()
