@@ -76,6 +76,7 @@ class Replica:
         self._slice = self.core.config.heartbeat_interval * _SLICE
         self._time_left = self._slice  # of the current slice; applying rests while none is left
         self._pace = Pace(self.core.config.election_timeout_min)
+        self._last_replayed = self.core.log.last_index  # the end of the log that the node has started with
         self._reads: list[tuple[int, asyncio.Future[None]]] = []
         self._given_up: OrbitError | None = None
         self._wanted: SnapshotMeta | None = None  # the snapshot to restore next
@@ -139,7 +140,8 @@ class Replica:
                 self._loop.call_later(_REST, self._end_rest, context=Context())
                 break
         self._pace.record(machines.index - applied_before, budget - self._time_left, self.core.commit)
-        self.core.commit_limit = self._pace.commit_limit(machines.index)
+        if machines.index > self._last_replayed:  # like a restore, a replay must not stop the writers
+            self.core.commit_limit = self._pace.commit_limit(machines.index)
         self._answer_reads()
         if self.core.is_snapshot_due(self._snapshot_index, machines.index):
             self.begin_snapshot()

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from orbit_lite.raft import ProposalLost
+from orbit_lite.raft import ProposalLost, RaftConfig
 from orbit_lite.raft.core._pace import Pace
-from tests.raft.test_consensus_faults import in_virtual_time
+from tests.raft.test_consensus_faults import NAMES, Ledger, in_virtual_time
 
 
 def test_the_limit_is_as_many_entries_ahead_as_can_be_applied_in_the_time():
@@ -24,6 +24,36 @@ def test_a_pause_in_one_apply_does_not_throttle_the_quick_entries_after_it():
         pace.record(limit - applied, 0.001, commit=limit)
         applied = limit
     assert applied > 1000
+
+
+def test_a_member_that_is_far_behind_allows_one_entry_for_every_two_that_it_applies():
+    pace = Pace(1.0)
+    pace.record(4, 0.4, commit=1000)
+    assert pace.commit_limit(100) == 1002
+
+
+@in_virtual_time
+async def test_a_needed_member_sets_no_limit_until_it_has_replayed_its_log(lab):
+    class SlowLedger(Ledger):
+        def apply(self, index, data):
+            lab.loop.jump(0.05 if data == b"slow" else 0)
+            return super().apply(index, data)
+
+    for name in NAMES:
+        await lab.add(name, config=RaftConfig())
+    leader = await lab.leader()
+    await asyncio.gather(*(leader.propose("data", b"slow") for _ in range(200)))
+    await lab.check()
+    followers = lab.followers()
+    for follower in followers:
+        await lab.network.stop(follower)
+    ledger = SlowLedger()
+    needed = await lab.add(followers[0].node_id, config=RaftConfig(), machines={"data": ledger})
+    await asyncio.gather(*(leader.propose("data", b"cheap") for _ in range(600)))
+    assert 0 < len(ledger.lines) < 50
+    for _ in range(3):
+        await needed.propose("data", b"slow")
+    assert needed.core.commit_limit < needed.applied_index + 1000
 
 
 @in_virtual_time

@@ -40,7 +40,6 @@ def test_the_laws_hold_in_a_cluster_of_two(hardship):
         (HIDDEN, _patience, "SLOW_LINK", 1e12, "stable leader"),
         (NO_SUCCESSOR, _stalls, "can_be_replaced", lambda *_: True, "available reads"),
         (UNEQUAL, _pace.Pace, "record", lambda *_: None, "bounded lag"),
-        (REPLAY, _pace, "_SHARE_WHILE_BEHIND", 0, "progress"),
     ],
 )
 def test_a_rule_that_is_taken_out_is_missed(monkeypatch, *, hardship, module, name, without, law):
