@@ -23,6 +23,8 @@ from orbit_lite.model._retries import Caller, Retries
 
 #: Seconds after its arrival until which a call is retried. Orbit-RS's client waits 30 s for the result.
 _PATIENCE: Final = 25.0
+#: Seconds after its arrival by which a call's last refusal must be on its way to that client.
+_LAST_REFUSAL: Final = 29.0
 #: Seconds after which an attempt without an answer lets the next calls follow: its method may be waiting for them.
 _HEAD_START: Final = 1.0
 #: Calls of one line that are under way at once, plus one for each new call. A whole line might overflow a mailbox.
@@ -34,12 +36,14 @@ class _Line:
 
     Attributes:
         refusal: the last error that said that a call did not run.
+        refusal_seconds: the longest time that a refusal has taken since a call last succeeded.
         numbers: the calls that have not got through yet, sorted.
         calls: how many unanswered calls have used the line.
     """
 
     def __init__(self, refusal: OrbitError) -> None:
         self.refusal = refusal
+        self.refusal_seconds = 0.0
         self.calls = 0
         self.numbers: list[int] = []
         self._waiting: dict[int, asyncio.Future[None]] = {}
@@ -49,6 +53,11 @@ class _Line:
     def is_clear(self) -> bool:
         """Whether a new call may begin at once, because no call waits, and none is still testing the way."""
         return not self.numbers or (self._allowed == _AT_ONCE and not self._waiting)
+
+    def note_refusal(self, refusal: OrbitError, seconds: float) -> None:
+        """Record that an attempt was refused after `seconds`."""
+        self.refusal = refusal
+        self.refusal_seconds = max(self.refusal_seconds, seconds)
 
     def make_room(self) -> None:
         """Let one more call begin, if calls get through. Each new call does this, or the line might never shrink."""
@@ -123,25 +132,28 @@ class StreamRetries:
         """Return the result of a call, or raise its last error."""
         self._arrived += 1
         number = self._arrived
-        deadline = self._loop.time() + _PATIENCE
+        arrival = self._loop.time()
         line = self._lines.get(request.reference) if self._lines else None
         if line is not None and not line.is_clear:
             line.make_room()
-            return await self._run_in_line(message, request, number, deadline, None)
+            return await self._run_in_line(message, request, number, arrival, None)
         try:
             return await self._send(message, request)
         except OrbitError as error:
             if error.executed is not Executed.NO:
                 raise
-            return await self._run_in_line(message, request, number, deadline, error)
+            return await self._run_in_line(message, request, number, arrival, error)
 
     async def _run_in_line(
-        self, message: Message, request: InvocationRequest, number: int, deadline: float, refusal: OrbitError | None
+        self, message: Message, request: InvocationRequest, number: int, arrival: float, refusal: OrbitError | None
     ) -> JsonText:
         """Run a call whose first attempt has met `refusal`, or a new call whose actor has a line."""
         if refusal is not None:
             self._lines.setdefault(request.reference, _Line(refusal))
         line = self._lines[request.reference]
+        if refusal is not None and refusal.retryable:
+            line.note_refusal(refusal, self._loop.time() - arrival)
+        deadline = arrival + _PATIENCE
         retries = Retries(Caller.CLIENT, self._backoff, deadline)
         let_others_follow = partial(line.leave, number, is_through=True)
 
@@ -150,6 +162,11 @@ class StreamRetries:
                 line.pause(pause)
             self._on_wait(request)
             await line.wait(number, deadline)
+            began = self._loop.time()
+            if began + line.refusal_seconds > arrival + _LAST_REFUSAL:
+                # An attempt cannot be cut short: nobody would know whether the call has run.
+                retries.backoff = None
+                raise copy(line.refusal)
             if self._is_draining():
                 retries.backoff = None
             timer = self._loop.call_later(_HEAD_START, let_others_follow)
@@ -157,12 +174,13 @@ class StreamRetries:
                 result = await self._send(message, request)
             except OrbitError as error:
                 if error.executed is Executed.NO and error.retryable:
-                    line.refusal = error
+                    line.note_refusal(error, self._loop.time() - began)
                 else:
                     let_others_follow()
                 raise
             finally:
                 timer.cancel()
+            line.refusal_seconds = 0.0
             let_others_follow()
             return result
 

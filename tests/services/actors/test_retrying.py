@@ -27,6 +27,7 @@ class Away:
     def __init__(self, error, latency=0.03):
         self.error = error
         self.latency = latency
+        self.refusal_seconds = 0.03
         self.is_draining = False
         self.attempts = 0
         self.ran = []
@@ -37,7 +38,7 @@ class Away:
         self.attempts += 1
         if self.error is not None and call.reference.key.value == "away":
             error = self.error("no")
-            await asyncio.sleep(0.03)
+            await asyncio.sleep(self.refusal_seconds)
             raise error
         self.ran.append(call)
         if call.method == "signal":
@@ -99,6 +100,33 @@ async def test_retries_end_after_25_seconds_or_when_the_node_stops(is_draining, 
     errors = await asyncio.gather(*(away.call(request("away")) for _ in range(10)), return_exceptions=True)
     assert {type(error) for error in errors} == {DrainingError}
     assert least < asyncio.get_running_loop().time() - began < most
+
+
+@pytest.mark.parametrize("refusal_seconds", [6, 10, 16])
+@pytest.mark.parametrize("callers", [1, 100])
+@virtual_time
+async def test_each_caller_gets_its_last_refusal_before_orbit_rs_gives_up(refusal_seconds, callers):
+    away = Away(DrainingError)
+    away.refusal_seconds = refusal_seconds
+
+    async def call_after(seconds):
+        await asyncio.sleep(seconds)
+        with pytest.raises(DrainingError):
+            await asyncio.wait_for(away.call(request("away")), 29.5)
+
+    await asyncio.gather(*(call_after(0.7 * number) for number in range(callers)))
+    assert not away.retries._lines
+
+
+@pytest.mark.parametrize(("refusal_seconds", "outage"), [(0.03, 22), (10, 9)])
+@virtual_time
+async def test_a_call_is_retried_while_another_refusal_would_come_in_time(refusal_seconds, outage):
+    away = Away(DrainingError)
+    away.refusal_seconds = refusal_seconds
+    call = away.call(request("away"))
+    await asyncio.sleep(outage)
+    away.error = None
+    assert await call == "null"
 
 
 @virtual_time
