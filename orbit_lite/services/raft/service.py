@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import struct
-from collections.abc import AsyncGenerator, Container, Mapping, Sequence
+from collections.abc import AsyncGenerator, Container, Iterable, Mapping, Sequence
 from contextlib import aclosing, closing
 from typing import Any
 
@@ -325,7 +325,7 @@ async def start_raft_server(
     address: str,
     *,
     require_identity: bool = True,
-    services: Sequence[Any] = (),
+    services: Iterable[Any] = (),
     ssl: TlsLike | None = None,
 ) -> RaftServer:
     """Serve a node's Raft, and return once the server listens.
@@ -345,8 +345,9 @@ async def start_raft_server(
             raise ParseError(f"{address!r}: expected host:port")
     except (ValueError, ParseError) as error:
         raise ConfigurationError(f"address={address!r}: must be host:port") from error
+    services = list(services)
     if not any(isinstance(service, lite.RaftAdminBase) for service in services):
-        services = [*services, _StatusService(consensus)]
+        services.append(_StatusService(consensus))
     server = Server(
         [*raft_services(consensus, require_identity=require_identity), *services],
         config=ServerConfig(max_message_size=MAX_RAFT_MESSAGE),

@@ -169,6 +169,15 @@ async def test_a_plain_server_shows_its_status_and_names_the_calls_for_changes(m
         assert (status, "export_snapshot" in text) == (1, True)
 
 
+async def test_services_may_come_from_a_generator(member, table, command):
+    async with member(A, table) as a:
+        await a.propose("data", b"")
+        async with await start_raft_server(a, table[B], services=(make(a) for make in [RaftAdminService])):
+            status, text = await command("snapshot", "-e", table[B])
+        assert status == 0, text
+        assert a.status().snapshot is not None
+
+
 @pytest.mark.slow
 async def test_with_the_admin_service_commands_find_the_leader_through_a_follower(member, table, command):
     async with AsyncExitStack() as cleanup:
