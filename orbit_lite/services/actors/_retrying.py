@@ -57,7 +57,7 @@ class _Line:
     def note_refusal(self, refusal: OrbitError, seconds: float) -> None:
         """Record that an attempt was refused after `seconds`."""
         self.refusal = refusal
-        self.refusal_seconds = max(self.refusal_seconds, seconds)
+        self.refusal_seconds = min(max(self.refusal_seconds, seconds), _PATIENCE)  # a new call may always try
 
     def make_room(self) -> None:
         """Let one more call begin, if calls get through. Each new call does this, or the line might never shrink."""

@@ -130,6 +130,20 @@ async def test_a_call_is_retried_while_another_refusal_would_come_in_time(refusa
 
 
 @virtual_time
+async def test_a_refusal_that_outlasts_its_caller_keeps_no_new_call_from_trying():
+    away = Away(DrainingError)
+    away.refusal_seconds = 40
+    late = away.call(request("away"))
+    await asyncio.sleep(39)
+    away.refusal_seconds = 0.03
+    new = away.call(request("away"))
+    with pytest.raises(DrainingError):
+        await late
+    away.error = None
+    assert await new == "null"
+
+
+@virtual_time
 async def test_a_retried_call_may_wait_for_a_call_behind_it():
     away = Away(DrainingError)
     calls = [away.call(request("away", method=method)) for method in ("wait", "signal")]
