@@ -4,8 +4,8 @@ The log's address counts. But a program may have moved a member only in its own 
 majority has moved has no leader that could change the log. So until the member has answered at the log's address, the
 program's address is dialled whenever the member identifies itself there.
 
-A removed process of the same name may still run at the program's address. So that address is never dialled for a
-learner or a replacement whose store is not known yet.
+A removed process of the same name may still run at the program's address. So while a member's store is not known,
+that address is never dialled for a replacement, and for a learner only if the log has named it before.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ async def override_address(
     *,
     check: Callable[[Introduction], None],
     is_current: Callable[[], bool],
-    is_recognisable: Callable[[], Awaitable[bool]],
+    may_dial: Callable[[str], Awaitable[bool]],
 ) -> None:
     """Give a transport a member's address from the log, by the rule of this module.
 
@@ -56,7 +56,7 @@ async def override_address(
         logged: the member's address in the log.
         check: raises OrbitError if an answer is not from this member.
         is_current: returns whether the log still has that address.
-        is_recognisable: returns whether `check` can tell the member from a removed process.
+        may_dial: gets the program's address, and returns whether it may be tried now.
     """
 
     async def answers_at(address: str) -> bool:
@@ -67,7 +67,7 @@ async def override_address(
         return True
 
     await table.update_node_address(node_id, logged)
-    if _host_and_port(table._given.get(node_id) or logged) == _host_and_port(logged):
+    if host_and_port(table._given.get(node_id) or logged) == host_and_port(logged):
         return
     given = table._given.pop(node_id)
     _log.warning(
@@ -80,7 +80,7 @@ async def override_address(
     dialled = logged
     for rounds in count(1):
         is_settled = await answers_at(logged)
-        chosen = given if not is_settled and await is_recognisable() and await answers_at(given) else logged
+        chosen = given if not is_settled and await may_dial(given) and await answers_at(given) else logged
         if not is_current() or table.addresses().get(node_id) != dialled:
             return  # the log or the program has named another address meanwhile
         dialled = chosen
@@ -90,5 +90,6 @@ async def override_address(
         await asyncio.sleep(_ROUNDS.after(rounds, 0.5))
 
 
-def _host_and_port(address: str) -> str:
+def host_and_port(address: str) -> str:
+    """Return an address without its scheme, for comparing."""
     return address.rpartition("://")[2].rstrip("/")

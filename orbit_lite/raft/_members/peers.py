@@ -13,7 +13,7 @@ from typing import Any
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import NodeNotFound, OrbitError
 from orbit_lite.model import LiteKind, NodeId
-from orbit_lite.raft._members.addresses import AddressTable, override_address
+from orbit_lite.raft._members.addresses import AddressTable, host_and_port, override_address
 from orbit_lite.raft._members.removals import Removals
 from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.core.errors import ClusterMismatch, MachineMissing, NotLeader, ProposalDropped, WipedNode
@@ -94,27 +94,29 @@ class Peers:
         self._vouching.is_replaced_by([*old, *configuration.voters, *configuration.learners])
         for member in configuration.members:
             if member.address != old.get(member.node_id):
-                self.spawn(self._take_address(member.node_id, member.address))
+                self.spawn(self._take_address(member.node_id, member.address, old.get(member.node_id, "")))
         if self._asking is not None and self._unlocated() and (self._search is None or self._search.done()):
             self._search = self.spawn(self._search_addresses(self._asking))
 
-    async def _take_address(self, node_id: NodeId, address: str) -> None:
-        """Pass a member's address from the log to the transport."""
+    async def _take_address(self, node_id: NodeId, address: str, former: str) -> None:
+        """Pass a member's address from the log to the transport. `former` is the log's previous address, or ""."""
 
         def is_current() -> bool:
             member = self.core.configuration.member(node_id)
             return member is not None and member.address == address
 
-        async def is_recognisable() -> bool:
+        async def may_dial(given: str) -> bool:
             await self._ask_for_removals()
             if node_id in await self.in_thread(self.store.peers):  # in the thread, where a removal may be waiting
                 return True
-            return node_id in self.core.configuration.voters and not self.removals.index_of(node_id)
+            if self.removals.index_of(node_id):
+                return False
+            return node_id in self.core.configuration.voters or host_and_port(given) == host_and_port(former)
 
         if address and node_id != self._node_id and isinstance(self.transport, AddressTable):
             check = partial(self._check_identity, node_id)
             await override_address(
-                self.transport, node_id, address, check=check, is_current=is_current, is_recognisable=is_recognisable
+                self.transport, node_id, address, check=check, is_current=is_current, may_dial=may_dial
             )
         else:
             await self.locate(node_id, address)

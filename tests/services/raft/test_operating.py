@@ -9,6 +9,7 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
 from orbit_lite.cli.main import main
+from orbit_lite.raft import ChangeRefused
 from orbit_lite.services import RaftAdminService
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, _kept, contents, export_snapshot, read_backup
 from orbit_lite.storage._data_dir import KeptName, keep_name
@@ -102,9 +103,10 @@ def test_a_store_closes_only_after_another_thread_has_loaded_it(tmp_path, monkey
 @pytest.mark.parametrize("recorded_in", ["log", "table"])
 async def test_a_moved_member_is_reached_after_a_restart_and_one_warning_says_so(member, table, caplog, recorded_in):
     old, new = {A: table[A], B: table[B]}, {A: table[A], B: table[C]}
-    async with member(A, old) as a, member(B, old):
+    async with member(A, old) as a, member(B, old) as b:
         await a.propose("data", b"")
         await a.add_node(B, f"http://{old[B]}", learner=True)
+        await b.read()  # until it has answered, it is still being added
         assert "move_node" not in caplog.text
         if recorded_in == "log":
             await a.move_node(B, new[B])
@@ -112,6 +114,14 @@ async def test_a_moved_member_is_reached_after_a_restart_and_one_warning_says_so
     async with member(A, old if recorded_in == "log" else new), member(B, new) as b:
         assert await b.propose("data", b"") == b"2"
     assert caplog.text.count("move_node") == 1
+
+
+async def test_a_member_that_is_being_added_is_not_dialled_at_the_address_of_the_table(member, table):
+    async with member(A, table) as a, member(B, table) as b:
+        await a.propose("data", b"")
+        with pytest.raises(ChangeRefused):
+            await a.add_node(B, table[C], timeout=1)
+        assert b.get_cluster_nodes() == []
 
 
 async def test_a_member_that_moves_after_move_node_is_reached_at_both_addresses_in_turn(member, table):
