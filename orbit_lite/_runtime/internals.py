@@ -248,7 +248,7 @@ def finish_closing_transports(loop: asyncio.AbstractEventLoop) -> None:
 def abandon_task(task: Any) -> None:
     """End the coroutine of a task whose loop will not run again, and keep the task's finalizer from complaining."""
     task._log_destroy_pending = False
-    with suppress(Exception):  # its cleanup may need the loop, and a program's resolver may raise anything
+    with suppress(Exception, asyncio.CancelledError):  # its cleanup may need the loop, or run the program's resolver
         task.get_coro().close()
 
 

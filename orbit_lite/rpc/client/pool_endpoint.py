@@ -340,7 +340,7 @@ class PoolEndpoint:
         if delay:
             await asyncio.sleep(delay)
         self._dials += 1
-        loop = asyncio.get_running_loop()
+        loop = self.dialer.claim.loop
         try:
             connection = await self.dialer.dial(self._left)
         except OrbitError as error:
@@ -349,7 +349,7 @@ class PoolEndpoint:
             log.log(level, "%s", error, extra={"peer": self.endpoint.url, "code": error.orb_code})
             self._dial_has_failed(error.message, error)
         except Exception as error:
-            if loop.is_closed():  # the garbage collector ends this dial, which says nothing about the server
+            if loop is not None and loop.is_closed():  # the garbage collector ends this dial: no fault of the server
                 return
             log.exception("defect while dialling %s", self.endpoint.url, extra={"peer": self.endpoint.url})
             self._dial_has_failed(f"cannot connect: {type(error).__name__}", error)

@@ -147,9 +147,14 @@ def run_and_close(loop, work):
         loop.run_until_complete(work())
 
 
+#: Qt crashes if the garbage collector frees a loop's timers in another thread, such as that of a blocking client.
+qt_loops = []
+
+
 def run_in_qt(work):
     application = import_module("PySide6.QtCore").QCoreApplication
-    run_and_close(import_module("qasync").QEventLoop(application.instance() or application([])), work)
+    qt_loops.append(import_module("qasync").QEventLoop(application.instance() or application([])))
+    run_and_close(qt_loops[-1], work)
 
 
 def run_in_trio(work):
@@ -201,6 +206,20 @@ def other_loop(run, prepare, cell, probe):
         run(work)
 
 
+def qt_stops_during_a_dial(cell, probe):
+    """qasync runs one more turn after it has stopped, in which asyncio knows no running loop."""
+
+    async def give_up_after(turns):
+        call = asyncio.create_task(cell.echo())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        call.cancel()
+
+    for turns in range(1, 8):
+        run_in_qt(partial(give_up_after, turns))
+    run_in_qt(partial(in_order, probe))
+
+
 SITUATIONS = {
     "fresh": fresh_loop,
     "made_at_rest": made_at_rest,
@@ -210,6 +229,7 @@ SITUATIONS = {
     "fork-idle": child_of_idle_parent,
     "fork-busy": child_of_busy_parent,
     "fork-dialling": child_of_dialling_parent,
+    "qasync-dialling": qt_stops_during_a_dial,
     **{name: partial(other_loop, run, None) for name, run in RUNNERS.items()},
     **{f"{name}-after_shutdown": partial(other_loop, run, shut_down_generators) for name, run in RUNNERS.items()},
     **{f"{name}-restart": partial(other_loop, run, restart) for name, run in LIBRARIES.items()},
