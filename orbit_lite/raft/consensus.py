@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import TypeVar, cast
 
+import orbit_lite.telemetry.logs  # noqa: F401  # sets up the library's loggers
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite.config import Duration, limit_of, seconds_of

@@ -16,7 +16,6 @@ from itertools import accumulate
 from operator import add
 from types import MappingProxyType
 
-import orbit_lite.telemetry.logs  # noqa: F401  # sets up the loggers; every client, server and node has metrics
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 

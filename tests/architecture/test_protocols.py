@@ -108,6 +108,7 @@ UPWARD = {
     "rpc.Holder": "Stream",
     "rpc.Receiver": "Connection",
     "rpc.Watched": "Connection",
+    "rpc._Connection": "Connection",
 }
 
 

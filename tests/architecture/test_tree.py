@@ -20,6 +20,7 @@ CROSS_CUTTING = {
     "interop/toolchains",
     "interop/toolchains/conformance",
     "interop/web",
+    "laws/calls",
     "laws/members",
     "laws/serving",
     "raft/processes",

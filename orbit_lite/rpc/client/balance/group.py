@@ -20,7 +20,6 @@ from typing import Any
 from orbit_lite._runtime.loop_hooks import News, cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
-from orbit_lite.rpc.client._loop_claim import LoopClaim
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
@@ -29,6 +28,7 @@ from orbit_lite.rpc.client.balance.rules import Balancing, ServiceConfig
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.rpc.client.pool import ConnectionPool
 from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.link._loop_claim import LoopClaim
 from orbit_lite.rpc.rpc_config import PoolConfig
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
 from orbit_lite.telemetry.metrics import Sample
