@@ -40,6 +40,8 @@ _sharing_lock = threading.RLock()
 _BLAME = 10.0
 #: Who has last kept an event loop from the GIL, and when.
 _gil_holder: list[tuple[str, float]] = []
+#: The event loops for which a thread works now, with one entry for each pool of threads.
+busy_loops: WeakKeyDictionary[object, asyncio.AbstractEventLoop] = WeakKeyDictionary()
 
 
 def create_task(
@@ -79,6 +81,14 @@ def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     task = create_task(work, name=name, context=Context())
     task.add_done_callback(report_failure)
     return task
+
+
+def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether a pool thread is running a function on behalf of this event loop.
+
+    A test loop with a virtual clock must not skip ahead in time while that is so.
+    """
+    return loop in busy_loops.values()
 
 
 class _NoThread(ConfigurationError, RuntimeError):

@@ -30,7 +30,7 @@ from orbit_lite._actors.backlog.waits import (
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
-from orbit_lite._actors.calls.attempts import retry
+from orbit_lite._runtime.attempts import retry
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind
 from orbit_lite._actors.calls.fairness import Fairness

@@ -11,6 +11,9 @@ import json
 import re
 from hashlib import sha256
 
+from dataclasses import replace
+from orbit_lite.model import InvocationRequest
+from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite._values.arguments import split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite.model.records import is_scheduled
@@ -57,6 +60,16 @@ def reservation_id(call_id: str) -> str | None:
     """Return the id of the saved entry that marks a call's idempotency key as used; None if it has no such key."""
     match = _KEYED.fullmatch(call_id) if call_id.startswith("=") else None
     return None if match is None else match[1]
+
+
+def with_launcher(request: InvocationRequest, launcher: str) -> InvocationRequest:
+    """Return a request about a run that names its caller `launcher`, beside the run's id and in the call's id."""
+    id, *others = parse_arguments(request.arguments) or [None]
+    call_id = request.call_id
+    if call_id:  # or another caller's key or id would give that caller's answer
+        reservation, digest = reservation_id(call_id), call_digest(call_id, render_arguments([launcher]))
+        call_id = f"{reservation}:{digest}" if reservation else f"{call_id}.{digest}"
+    return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
 
 
 def read_method_note(text: str | None) -> tuple[str, str]:

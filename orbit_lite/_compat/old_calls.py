@@ -155,7 +155,7 @@ connection_service = _adapt("services._old_forms.connection_service", _may_give_
 invocation_stream = _adapt("services._old_forms.invocation_stream", _names("config"))
 node_report = _adapt("_admin.status.old_forms.node_report", _names("transport", "calls"))
 peer_streams = _adapt(
-    "services._old_forms.peer_streams",
+    "services.actors._old_forms.peer_streams",
     lambda given, named: hasattr(_argument(given, named, 4, "config"), "max_waiting"),
 )
 node_config = _adapt("node.settings._old_forms.node_config", _is_old_node_config)

@@ -19,9 +19,10 @@ from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, TypeGuard
 
+from orbit_lite.model._json_values import SCALARS, describe_problem, json_copy, parse_result, render_json, shown_start, simple_texts
 from orbit_lite._values.base import ARGUMENT, Run
 from orbit_lite._values.notes import attach, detach, note_of, noted
-from orbit_lite._values.plain import as_builtin
+from orbit_lite.model._json_values import as_builtin
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
@@ -54,11 +55,6 @@ Names = tuple[str, ...]
 
 MAX_DEPTH = DEEPEST_VALUE
 
-#: Integers between these are written without checking their size.
-_LOW, _HIGH = -(1 << 64), 1 << 64
-
-#: Types whose values need no copy.
-_SCALARS = frozenset({str, int, float, bool, type(None)})
 #: Bytes that parsed text takes for each value (we count commas), and in addition for each list and object.
 _VALUE_SIZE, _LIST_SIZE, _OBJECT_SIZE = 48, 64, 232
 
@@ -95,9 +91,9 @@ def parse_arguments(text: JsonText) -> list[Json]:
     try:
         values: object = parse_strictly(text)
     except (ValueError, RecursionError) as error:
-        raise SerializationError(f"arguments {_shown(text)!r} are not JSON: {_problem(error)}") from error
+        raise SerializationError(f"arguments {shown_start(text)!r} are not JSON: {describe_problem(error)}") from error
     if not isinstance(values, list):
-        raise SerializationError(f"arguments {_shown(text)!r} are not a JSON array; write [] for none")
+        raise SerializationError(f"arguments {shown_start(text)!r} are not a JSON array; write [] for none")
     if dict not in map(type, values):
         return values
     return unwrap_arguments(values)
@@ -152,17 +148,7 @@ def parsed_size(text: JsonText) -> int:
     return len(text) + values * _VALUE_SIZE + lists * _LIST_SIZE + objects * _OBJECT_SIZE
 
 
-def parse_result(text: JsonText, *, peer: str | None = None, method: str | None = None) -> Json:
-    """Parse the JSON text of a call's result, as another node has sent it.
 
-    Raises SerializationError if the text is not JSON. That error says that the call may have run nevertheless.
-    """
-    try:
-        value: Json = parse_strictly(text)
-    except (ValueError, RecursionError) as error:
-        problem = f"the result cannot be read: {_shown(text)!r} is not JSON: {_problem(error)}"
-        raise SerializationError(problem, executed=Executed.MAYBE, peer=peer, method=method) from error
-    return value
 
 
 def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
@@ -174,7 +160,7 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
     Raises:
         SerializationError: An argument is not a JSON value. The message says which argument.
     """
-    texts = _simple_texts(args)
+    texts = simple_texts(args)
     if texts is not None:
         if wrapped:
             texts = [f'{{"value":{text},"type_name":"{_TYPE_NAME}"}}' for text in texts]
@@ -186,7 +172,7 @@ def render_named(args: Sequence[Json], names: Names) -> str:
     """Return arguments as JSON text that also records their names, if there are any. See `render_arguments`."""
     if not names or not args:
         return render_arguments(args)
-    texts = _simple_texts(args)
+    texts = simple_texts(args)
     if texts is None:
         return _render(args, names, False)
     texts[0] = f'{{"value":{texts[0]},"type_name":{_type_name_with(names)}}}'
@@ -275,107 +261,29 @@ def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
     for position, arg in enumerate(args, 1):
         if (type(arg) is int and _LOW < arg < _HIGH) or (type(arg) is str and arg.isascii()):
             continue
-        if type(arg) not in _SCALARS:
+        if type(arg) not in SCALARS:
             return render_arguments(args)
         json_copy(arg, f"argument {position}")  # only to check it
     return tuple(args)
 
 
-def render_json(value: object, name: str) -> str:
-    """Return a value as JSON text.
-
-    Raises:
-        SerializationError: The value is not a JSON value. The message begins with `name`.
-    """
-    if type(value) is int and _LOW < value < _HIGH:
-        return repr(value)
-    texts = _simple_texts((value,))
-    return write_json(json_copy(value, name)) if texts is None else texts[0]
 
 
-def _simple_texts(values: Sequence[object]) -> list[str] | None:
-    """Return the JSON text of each value, if all are small integers, ASCII strings, booleans or None.
-
-    Otherwise return None: `json_copy` has to check the values.
-    """
-    texts = []
-    for value in values:
-        if type(value) is int and _LOW < value < _HIGH:
-            texts.append(repr(value))
-        elif type(value) is str and value.isascii():
-            texts.append(encode_basestring(value))
-        elif value is None:
-            texts.append("null")
-        elif type(value) is bool:
-            texts.append("true" if value else "false")
-        else:
-            return None
-    return texts
 
 
-def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
-    """Check that a value is JSON, and return a deep copy of it. Tuples become lists.
-
-    With the copy, a call within one node delivers the same value as a call that is serialized for another node.
-
-    Raises:
-        SerializationError: The value is not JSON. The message begins with `name`.
-    """
-    if value is None or (type(value) is int and _LOW < value < _HIGH) or isinstance(value, bool):
-        return value
-    if type(value) is str and value.isascii():
-        return value
-    if isinstance(value, str):
-        _check_text(value, name)
-        return str.__str__(value)  # JSON keeps only the text of a subclass, such as an enum
-    if isinstance(value, int):
-        if value.bit_length() > MOST_INTEGER_BITS:
-            raise SerializationError(f"{name}: integer of more than {MOST_INTEGER_BITS} bits")
-        return int.__index__(value)
-    if isinstance(value, float):
-        if not math.isfinite(value):
-            raise SerializationError(f"{name}: {value} is not JSON")
-        return float.__float__(value)
-    if depth <= 0:
-        raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
-    if isinstance(value, (list, tuple)):  # PyPy builds a union in Python code
-        return [item if type(item) is str and item.isascii() else json_copy(item, name, depth - 1) for item in value]
-    if isinstance(value, dict):
-        copy: dict[str, Json] = {}
-        for key, item in value.items():
-            if type(key) is type(item) is str and key.isascii() and item.isascii():
-                copy[key] = item
-                continue
-            if not isinstance(key, str):
-                raise SerializationError(f"{name}: names in a JSON object are text, not {type(key).__name__}")
-            _check_text(key, name)
-            copy[str.__str__(key)] = json_copy(item, name, depth - 1)
-        return copy
-    builtin = as_builtin(value)
-    if type(builtin) in _SCALARS:
-        return json_copy(builtin, name)
-    raise SerializationError(f"{name}: {kind_of(value)} is not a JSON value")
 
 
-def _check_text(text: str, name: str) -> None:
-    if text.isascii():
-        return
-    try:
-        text.encode()
-    except UnicodeEncodeError as error:
-        raise SerializationError(f"{name}: text {quote(text, 80)!r} holds a lone surrogate") from error
+
+
+
+
 
 
 def _is_wrapper(value: object) -> TypeGuard[dict[str, Json]]:
     return isinstance(value, dict) and value.keys() == _WRAPPER and isinstance(value["type_name"], str)
 
 
-def _shown(text: JsonText) -> str:
-    start = text[:320]  # enough for the 80 characters that are quoted, of up to four bytes each
-    return quote(start if isinstance(start, str) else start.decode(errors="replace"), 80)
 
 
-def _problem(error: Exception) -> str:
-    if isinstance(error, UnicodeEncodeError):
-        return "lone surrogate"
-    return "nested too deeply" if isinstance(error, RecursionError) else str(error)
+
+

@@ -197,14 +197,7 @@ def name_of(annotation: object) -> str:
     return str(annotation).removeprefix("typing.")
 
 
-def as_builtin(value: Any) -> Any:
-    """Convert a numpy number or bool, or a lazy Django string, to the builtin type. Return other values unchanged."""
-    lazy: Any = getattr(sys.modules.get("django.utils.functional"), "Promise", ())
-    if isinstance(value, lazy):
-        with suppress(TypeError):  # it stands for no text. `str` would hide that.
-            return str.__str__(value + "")
-    scalar: Any = getattr(sys.modules.get("numpy"), "generic", ())
-    return value.item() if isinstance(value, scalar) and value.dtype.kind in "biuf" else value
+
 
 
 def shown(value: object) -> str:

@@ -6,13 +6,18 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._actors.old_forms import AsText, give_values
 from orbit_lite._compat import warn
-from orbit_lite.actors import ActorConfig, parse_result
+import inspect
+from orbit_lite._compat import warn_about
+from orbit_lite.errors import SerializationError
+from orbit_lite.model import JsonText
+from orbit_lite.model._json_values import parse_result, render_json
 from orbit_lite.config import Config, number, seconds, whole
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import InvocationRequest, Json, NodeId
 from orbit_lite.services import InvocationStream
+
+_TEXT = frozenset({"str", str(str), "str | None", "Optional[str]", "typing.Optional[str]"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,18 +84,61 @@ def config(self: InvocationStream) -> StreamConfig:
     return vars(self).get("_config") or StreamConfig(max_in_flight=self._max_in_flight, max_waiting=self._max_waiting)
 
 
-# ---------------------------------------------------------------- others
+# ---------------------------------------------------------------- OrbitConnectionService
 
 
-def peer_streams(  # noqa: PLR0917  (those of PeerStreams)
-    new: Callable[..., None], self: object, node_id: NodeId, resolver: object, pool: object, config: StreamConfig
-) -> None:
-    warn("PeerStreams with a StreamConfig", "pass an ActorConfig, and read results by actors.parse_result")
-    new(self, node_id, resolver, pool, ActorConfig(invocation_timeout=config.request_timeout))
-    give_values(self, "invoke")
+
 
 
 def connection_service(
     new: Callable[..., None], self: object, node_id: NodeId, handler: object, *, relay: object = None, **others: Any
 ) -> None:
     new(self, node_id, AsText(handler, "handle"), relay=None if relay is None else AsText(relay, "invoke"), **others)
+
+
+class AsText:
+    """Wraps a user's handler or invoker, so that one of its methods always returns JSON text.
+
+    A method that was written for an earlier release returns plain values, which this wrapper encodes. A newer method
+    returns JSON text itself. The return annotation tells the two apart: `Json` means plain values, and `JsonText` or
+    `str` means text. Without such an annotation, the method's first result other than None decides.
+
+    A method that is known to return text may still return a plain value now and then. The wrapper encodes that value,
+    but goes on treating the method as one that returns text.
+    """
+
+    def __init__(self, given: Any, method: str) -> None:
+        self._given = given
+        self._method = method
+        self._gives_values = hasattr(given, "_gives_values")
+        self._gives_text = False
+        setattr(self, method, self._call)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._given, name)
+
+    async def _call(self, *arguments: Any, **named: Any) -> JsonText:
+        method = getattr(self._given, self._method)
+        result: JsonText | Any = await method(*arguments, **named)
+        if not self._gives_values:
+            annotation = str(inspect.get_annotations(method).get("return", ""))
+            if annotation.endswith(("JsonText", str(JsonText))):
+                return result
+            if _is_json(result) and not (annotation.endswith("Json") or "dict[" in annotation):
+                self._gives_text = True
+                return result
+            warn_about(method, f"A value as the result of {self._method}", "return its JSON text: json.dumps(value)")
+            self._gives_values = result is not None and not self._gives_text and annotation not in _TEXT
+        return render_json(result, "the result")
+
+
+def _is_json(result: object) -> bool:
+    if not isinstance(result, str):
+        return isinstance(result, bytes)
+    try:
+        parse_result(result)
+    except SerializationError:
+        return False
+    return True
+
+

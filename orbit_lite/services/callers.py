@@ -75,14 +75,10 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
     if is_internal(request):
         check_node(current_call())
     if allow is not None and (launcher := _ask_allow(allow, request.reference.addressable_type, request.method)):
-        from orbit_lite._actors.idempotency import call_digest, reservation_id  # noqa: PLC0415  # Raft needs no actors
+        # Only actors have runs. A node has loaded this module, and the network layer lacks it.
+        from orbit_lite._actors.idempotency import with_launcher  # noqa: PLC0415
 
-        id, *others = parse_arguments(request.arguments) or [None]
-        call_id = request.call_id
-        if call_id:  # or another caller's key or id would give that caller's answer
-            reservation, digest = reservation_id(call_id), call_digest(call_id, render_arguments([launcher]))
-            call_id = f"{reservation}:{digest}" if reservation else f"{call_id}.{digest}"
-        return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
+        return with_launcher(request, launcher)
     return request
 
 

@@ -21,7 +21,7 @@ from orbit_lite._system.processes import wait_until_stopped
 from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.testing._ports import HOST, Reservation, reserve
-from orbit_lite.testing.processes.cluster import ClusterFailed
+from orbit_lite.testing._errors import ClusterFailed
 
 __all__ = ["LocalEtcd", "find_etcd"]
 

@@ -63,7 +63,6 @@ SHELLS = {
     "orbit_lite._actors.calls.home_loop",
     "orbit_lite._actors.calls.in_flight",
     "orbit_lite._actors.calls.locator",
-    "orbit_lite._actors.calls.attempts",
     "orbit_lite._actors.calls.outages",
     "orbit_lite._actors.calls.population",
     "orbit_lite._actors.collections.access",

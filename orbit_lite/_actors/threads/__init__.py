@@ -7,7 +7,7 @@ pace    delays jobs that compute, so that the event loop gets the GIL
 """
 
 from orbit_lite._actors.threads.job import Job, Lane, NotBegun, StepJobs, current_job, current_step, still_waiting
-from orbit_lite._actors.threads.pool import Threads, has_working_threads
+from orbit_lite._actors.threads.pool import Threads
 
 __all__ = [
     "Job",
@@ -17,6 +17,5 @@ __all__ = [
     "Threads",
     "current_job",
     "current_step",
-    "has_working_threads",
     "still_waiting",
 ]

@@ -21,6 +21,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
+from orbit_lite.background import busy_loops
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.threads.job import Job, Lane, StepJobs, current_job
 from orbit_lite._actors.threads.pace import Pace
@@ -36,16 +37,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: The event loops for which a thread works now, with one entry for each pool.
-busy_loops: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDictionary()
 
 
-def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether a pool thread is running a function on behalf of this event loop.
 
-    A test loop with a virtual clock must not skip ahead in time while that is so.
-    """
-    return loop in busy_loops.values()
 
 
 class Threads:

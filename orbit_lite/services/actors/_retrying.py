@@ -15,7 +15,7 @@ from copy import copy
 from functools import partial
 from typing import Final
 
-from orbit_lite._actors.calls.attempts import retry
+from orbit_lite._runtime.attempts import retry
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, Message

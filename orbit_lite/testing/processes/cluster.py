@@ -17,6 +17,7 @@ from betterproto.lib.google.protobuf import BytesValue
 
 import orbit_lite
 import orbit_proto
+from orbit_lite.testing._errors import ClusterFailed
 from orbit_lite._system.processes import OWN_GROUP, ask_to_end
 from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import OrbitError
@@ -34,8 +35,7 @@ END_GRACE = 10.0  # seconds for a node to end
 PATIENCE = 60.0  # seconds to wait for a state, on a busy machine
 
 
-class ClusterFailed(Exception):
-    """The processes did not reach the expected state in time; the message has the end of their logs."""
+
 
 
 def _path(folders: Sequence[Path]) -> str:

@@ -5,13 +5,19 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from typing import Protocol, TypeVar
 
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import JsonText
-from orbit_lite.model._retries import Retries
+
+_Result = TypeVar("_Result")
 
 
-async def retry(error: OrbitError, retries: Retries, attempt: Callable[[float], Awaitable[JsonText]]) -> JsonText:
+class RetryRule(Protocol):
+    def after(self, error: OrbitError, now: float, draw: float) -> float | None:
+        """Record a failed attempt, and return the seconds until the next attempt, or None to give up."""
+
+
+async def retry(error: OrbitError, retries: RetryRule, attempt: Callable[[float], Awaitable[_Result]]) -> _Result:
     """Repeat a failed call for as long as `retries` allows. Return its result, or raise its last error.
 
     Args:
