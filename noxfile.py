@@ -570,10 +570,11 @@ def lock(session: nox.Session) -> None:
 
 @nox.session
 def package(session: nox.Session) -> None:
-    """Build what a release consists of into dist/: wheel, sdist, and orbit-lite.pyz, which holds all dependencies."""
+    """Build what a release consists of into dist/: wheels, sdist, and orbit-lite.pyz, which holds all dependencies."""
     session.install("build>=1.2,<2", "pex>=2.105,<3", "pip>=26", "uv>=0.9,<1", ".[testing]", *groups("test"))
     shutil.rmtree("dist", ignore_errors=True)
     session.run("python", "-m", "build")
+    session.run("python", "scripts/network_wheel.py", "dist/network")
     # Only wheels without compiled code: so the file runs on every Python, libc and processor.
     requirements, wheels = Path(session.create_tmp()) / "requirements.txt", Path(session.create_tmp()) / "wheels"
     shutil.rmtree(wheels, ignore_errors=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite import _lazy, _left_out
 from orbit_lite._compat import paths as _paths
 
 __version__ = "0.9.0.dev0"
@@ -125,6 +125,8 @@ if not TYPE_CHECKING:  # type checkers would take this list for complete
     __all__ = ["__version__"]
 
 sys.meta_path.insert(0, _paths.OldPaths())
+if _left_out.LEFT_OUT:
+    sys.meta_path.insert(0, _left_out.LeftOutFinder())
 _lazy.offer(
     __name__,
     {

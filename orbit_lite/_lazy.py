@@ -7,6 +7,7 @@ import sys
 from collections.abc import Mapping
 
 from orbit_lite._compat.relocated import old_places, places_of
+from orbit_lite._left_out import LEFT_OUT, is_left_out, refusal
 
 
 def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
@@ -18,6 +19,8 @@ def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
     - Names that the module had in earlier releases, and that have since moved elsewhere.
     - For a package, its submodules, even those that have moved. So `package.submodule` works without its own import.
 
+    In the wheel of the network layer, `__all__` omits the names that need the full install.
+
     Args:
         path: the module's `__name__`.
         homes: maps a module's path to the names to import from it, as one string such as "Foo Bar". Type checkers need
@@ -25,8 +28,11 @@ def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
     """
     namespace = vars(sys.modules[path])
     places = places_of(homes or {}) | old_places(path)
+    missing = {name for name, (home, _) in places.items() if is_left_out(home)} if LEFT_OUT else set()
 
     def load(name: str) -> object:
+        if name in missing:
+            raise refusal(f"{path}.{name}")
         if name in places:
             home, name_there = places[name]
             value = namespace[name] = getattr(importlib.import_module(home), name_there)
@@ -38,6 +44,6 @@ def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
 
     namespace["__getattr__"] = load
     if places:
-        namespace["__all__"] = sorted({*namespace.get("__all__", ()), *places})
+        namespace["__all__"] = sorted({*namespace.get("__all__", ()), *places} - missing)
     if homes:
         namespace["__dir__"] = namespace["__all__"].copy

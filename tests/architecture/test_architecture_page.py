@@ -42,15 +42,19 @@ def test_its_tree_has_the_order_of_the_import_contract() -> None:
     assert list(drawn()) == sorted(drawn(), key=depths.get)
 
 
-def test_its_tree_and_the_readme_of_the_package_have_the_four_parts_of_the_contract() -> None:
-    (contract,) = (contract for contract in CONTRACTS if contract["id"] == "parts")
-    parts = [layer.split(" : ") for layer in contract["layers"]]
+def test_its_tree_and_the_readme_of_the_package_have_the_same_parts_and_the_network_layer_of_the_contract() -> None:
+    (contract,) = (contract for contract in CONTRACTS if contract["id"] == "network")
     picture = PAGE.partition("```text\norbit_lite/\n")[2].partition("```")[0]
     groups = [re.findall(r"^  (\S.*?)  ", group, re.MULTILINE) for group in picture.split("\n\n")]
-    assert [[Path(word).stem for word in " ".join(group).split()] for group in groups] == parts
+    parts = [[Path(word).stem for word in " ".join(group).split()] for group in groups]
     readme = (ROOT / "orbit_lite" / "README.md").read_text(encoding="utf-8")
     rows = re.findall(r"\| ((?:`\w+` )+)\|$", readme, re.MULTILINE)
     assert [re.findall(r"\w+", row) for row in rows] == parts
+    _, _, network, base = parts
+    lines = re.findall(r"^- in `(.+?)`: (.+)", readme, re.MULTILINE)
+    above = [f"{package}.{name}" for package, names in lines for name in re.findall(r"`(.+?)`", names)]
+    assert [*network, *base, *above] == contract["modules"]
+    assert re.findall(r"without `(.+?)`", readme) == contract["without"]
     assert [link for link in re.findall(r"\]\((.*?)\)", readme) if not (ROOT / "orbit_lite" / link).exists()] == []
 
 

@@ -309,7 +309,9 @@ def _pip(words: Sequence[str]) -> list[str]:
     groups = [group for option, group in pairwise(words) if option == "--group"]
     assert set(groups) <= project["dependency-groups"].keys()
     for word in words[2:]:
-        if not word.startswith("-") and word not in groups:
+        if word.startswith("$(python "):  # `nox -s network_wheel` builds and installs that wheel
+            assert (ROOT / word.split()[1]).is_file()
+        elif not word.startswith("-") and word not in groups:
             path, _, extras = word.rstrip("]").partition("[")
             is_ours = path == "." or path.endswith("/orbit-lite")
             assert is_ours or path.startswith("./") or Requirement(word).name != "orbit-lite", "it is on no index"
