@@ -30,7 +30,6 @@ from orbit_lite._actors.backlog.waits import (
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
-from orbit_lite._runtime.attempts import retry
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind
 from orbit_lite._actors.calls.fairness import Fairness
@@ -52,6 +51,7 @@ from orbit_lite._actors.transactions.participant import take_part
 from orbit_lite._actors.transactions.running import run_nested
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
 from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._runtime.attempts import retry
 from orbit_lite._values.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (

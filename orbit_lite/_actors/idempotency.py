@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 from hashlib import sha256
 
-from dataclasses import replace
-from orbit_lite.model import InvocationRequest
-from orbit_lite._values.arguments import parse_arguments, render_arguments
-from orbit_lite._values.arguments import split_stamps
+from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
 from orbit_lite._values.changes.stamps import BLANK
+from orbit_lite.model import InvocationRequest
 from orbit_lite.model.records import is_scheduled
 
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")

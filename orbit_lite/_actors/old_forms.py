@@ -5,17 +5,14 @@ Handlers and invokers of earlier releases return a result's value, where the lib
 
 from __future__ import annotations
 
-import inspect
 import logging
 from collections.abc import Callable
 from typing import Any
 
 from orbit_lite._compat import warn, warn_about
-from orbit_lite._values.arguments import parse_result, render_json
+from orbit_lite._values.arguments import parse_result
 from orbit_lite.config import YEAR
-from orbit_lite.errors import SerializationError
-from orbit_lite.model import Json, JsonText
-
+from orbit_lite.model import Json
 
 
 def give_values(instance: Any, method: str) -> None:
@@ -29,12 +26,6 @@ def give_values(instance: Any, method: str) -> None:
         return parse_result(await new(*arguments, **named))
 
     vars(instance).update({method: old, "_gives_values": True})
-
-
-
-
-
-
 
 
 def actor_config(new: Callable[..., None], self: object, **settings: Any) -> None:

@@ -14,8 +14,8 @@ from orbit_lite._values.base import RESULT, Run, refused
 from orbit_lite._values.forms import Form
 from orbit_lite._values.notes import attach, detach, note_of, noted
 from orbit_lite._values.plain import Misfit
-from orbit_lite.model._json_values import as_builtin
 from orbit_lite.errors import SerializationError
+from orbit_lite.model._json_values import as_builtin
 from orbit_lite.model.json import parse_strictly, write_json
 
 _FLOAT: Final = {"float": True}

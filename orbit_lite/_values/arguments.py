@@ -12,21 +12,27 @@ arguments, which have no position, the note has `null` for its paths. Those rele
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Sequence
 from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, TypeGuard
 
-from orbit_lite.model._json_values import SCALARS, describe_problem, json_copy, parse_result, render_json, shown_start, simple_texts
 from orbit_lite._values.base import ARGUMENT, Run
 from orbit_lite._values.notes import attach, detach, note_of, noted
-from orbit_lite.model._json_values import as_builtin
-from orbit_lite.errors import Executed, SerializationError, quote
+from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json, JsonText
-from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
-from orbit_lite.model.json import kind_of, parse_strictly, write_json
+from orbit_lite.model._json_values import (
+    SCALARS,
+    describe_problem,
+    json_copy,
+    parse_result,
+    render_json,
+    shown_start,
+    simple_texts,
+)
+from orbit_lite.model._limits import DEEPEST_VALUE
+from orbit_lite.model.json import parse_strictly, write_json
 
 __all__ = [
     "hold_arguments",
@@ -148,9 +154,6 @@ def parsed_size(text: JsonText) -> int:
     return len(text) + values * _VALUE_SIZE + lists * _LIST_SIZE + objects * _OBJECT_SIZE
 
 
-
-
-
 def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
     """Return the arguments of an invocation request as JSON text.
 
@@ -267,23 +270,5 @@ def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
     return tuple(args)
 
 
-
-
-
-
-
-
-
-
-
-
-
-
 def _is_wrapper(value: object) -> TypeGuard[dict[str, Json]]:
     return isinstance(value, dict) and value.keys() == _WRAPPER and isinstance(value["type_name"], str)
-
-
-
-
-
-

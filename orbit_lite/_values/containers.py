@@ -16,9 +16,9 @@ from orbit_lite._values.base import RESULT, STATE, Converter, Run, misfit, place
 from orbit_lite._values.defaults import is_self_contained
 from orbit_lite._values.notes import attach, detach, note_of, noted
 from orbit_lite._values.plain import Misfit, shown
-from orbit_lite.model._json_values import as_builtin
 from orbit_lite._values.scalars import SCALARS
 from orbit_lite.errors import quote
+from orbit_lite.model._json_values import as_builtin
 from orbit_lite.model.json import kind_of, parse_strictly, write_json
 
 #: Annotation → the class of the values that are read for it.

@@ -8,7 +8,6 @@ from __future__ import annotations
 import sys
 from collections import abc
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin, get_type_hints
@@ -195,9 +194,6 @@ def name_of(annotation: object) -> str:
         inside = ", ".join("..." if arg is ... else name_of(arg) for arg in args)
         return f"{name_of(get_origin(annotation))}[{inside}]"
     return str(annotation).removeprefix("typing.")
-
-
-
 
 
 def shown(value: object) -> str:

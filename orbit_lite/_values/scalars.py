@@ -8,8 +8,8 @@ from typing import Any, get_args
 
 from orbit_lite._values.base import Converter, Run, misfit
 from orbit_lite._values.plain import Misfit
-from orbit_lite.model._json_values import as_builtin
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.model._json_values import as_builtin
 from orbit_lite.model.json import write_json
 
 

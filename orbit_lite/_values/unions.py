@@ -14,8 +14,8 @@ from typing import Any, Literal, get_args, get_origin
 from orbit_lite._values.base import Converter, Run, misfit
 from orbit_lite._values.changes.members import widening
 from orbit_lite._values.plain import Misfit, constraints_of, name_of, plain_of
-from orbit_lite.model._json_values import as_builtin
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.model._json_values import as_builtin
 
 
 @dataclass(frozen=True, slots=True)

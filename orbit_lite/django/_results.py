@@ -12,8 +12,8 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.functional import Promise
 
-from orbit_lite.model._json_values import as_builtin
 from orbit_lite.django._interface import Task, TaskError, TaskResult, TaskResultStatus, normalize_json
+from orbit_lite.model._json_values import as_builtin
 
 
 class Call(TypedDict):

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._compat import warn
-import inspect
-from orbit_lite._compat import warn_about
-from orbit_lite.errors import SerializationError
-from orbit_lite.model import JsonText
-from orbit_lite.model._json_values import parse_result, render_json
+from orbit_lite._compat import warn, warn_about
 from orbit_lite.config import Config, number, seconds, whole
-from orbit_lite.errors import ConfigurationError
-from orbit_lite.model import InvocationRequest, Json, NodeId
+from orbit_lite.errors import ConfigurationError, SerializationError
+from orbit_lite.model import InvocationRequest, Json, JsonText, NodeId
+from orbit_lite.model._json_values import parse_result, render_json
 from orbit_lite.services import InvocationStream
 
 _TEXT = frozenset({"str", str(str), "str | None", "Optional[str]", "typing.Optional[str]"})
@@ -87,9 +84,6 @@ def config(self: InvocationStream) -> StreamConfig:
 # ---------------------------------------------------------------- OrbitConnectionService
 
 
-
-
-
 def connection_service(
     new: Callable[..., None], self: object, node_id: NodeId, handler: object, *, relay: object = None, **others: Any
 ) -> None:
@@ -140,5 +134,3 @@ def _is_json(result: object) -> bool:
     except SerializationError:
         return False
     return True
-
-

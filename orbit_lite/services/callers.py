@@ -7,11 +7,9 @@ a client does not, which stops mistakes but not forgery. Operators must then cal
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import lru_cache
 from typing import TypeAlias, cast
 
-from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.errors import AuthenticationError, ClusterError, Status, quote
 from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
 from orbit_lite.model.messages import is_internal

@@ -3,5 +3,3 @@
 
 class ClusterFailed(Exception):
     """The processes did not reach the expected state in time; the message has the end of their logs."""
-
-

@@ -20,8 +20,8 @@ from orbit_lite._system import need_posix
 from orbit_lite._system.processes import wait_until_stopped
 from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.testing._ports import HOST, Reservation, reserve
 from orbit_lite.testing._errors import ClusterFailed
+from orbit_lite.testing._ports import HOST, Reservation, reserve
 
 __all__ = ["LocalEtcd", "find_etcd"]
 

@@ -19,16 +19,14 @@ from contextlib import suppress
 from contextvars import Context
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
-from weakref import WeakKeyDictionary
 
-from orbit_lite.background import busy_loops
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.threads.job import Job, Lane, StepJobs, current_job
 from orbit_lite._actors.threads.pace import Pace
 from orbit_lite._actors.threads.places import Places
 from orbit_lite._runtime.django import close_connections
 from orbit_lite._system.processes import usable_cores
-from orbit_lite.background import share_gil, start_thread
+from orbit_lite.background import busy_loops, share_gil, start_thread
 from orbit_lite.telemetry import Sample
 
 if TYPE_CHECKING:
@@ -36,10 +34,6 @@ if TYPE_CHECKING:
     from orbit_lite._actors.workers.pool import Workers
 
 _log = logging.getLogger("orbit_lite.actors")
-
-
-
-
 
 
 class Threads:

@@ -17,5 +17,3 @@ def peer_streams(  # noqa: PLR0917  (those of PeerStreams)
     warn("PeerStreams with a StreamConfig", "pass an ActorConfig, and read results by actors.parse_result")
     new(self, node_id, resolver, pool, ActorConfig(invocation_timeout=config.request_timeout))
     give_values(self, "invoke")
-
-

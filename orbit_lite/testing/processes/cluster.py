@@ -17,11 +17,11 @@ from betterproto.lib.google.protobuf import BytesValue
 
 import orbit_lite
 import orbit_proto
-from orbit_lite.testing._errors import ClusterFailed
 from orbit_lite._system.processes import OWN_GROUP, ask_to_end
 from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Channel
+from orbit_lite.testing._errors import ClusterFailed
 from orbit_lite.testing._ports import HOST, reserve
 from orbit_lite.testing.processes.node import LEADERSHIPS
 from orbit_lite.testing.processes.service import DIGEST, STATUS
@@ -33,9 +33,6 @@ PAUSE = 0.02  # seconds between two queries of the nodes
 LAST_WORDS = 500  # characters of a node's log in an error
 END_GRACE = 10.0  # seconds for a node to end
 PATIENCE = 60.0  # seconds to wait for a state, on a busy machine
-
-
-
 
 
 def _path(folders: Sequence[Path]) -> str:
