@@ -23,6 +23,8 @@ from orbit_lite._values.notes import attach, detach, note_of, noted
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model._json_values import (
+    HIGH,
+    LOW,
     SCALARS,
     describe_problem,
     json_copy,
@@ -262,7 +264,7 @@ def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
         SerializationError: An argument is not a JSON value. The message says which argument.
     """
     for position, arg in enumerate(args, 1):
-        if (type(arg) is int and _LOW < arg < _HIGH) or (type(arg) is str and arg.isascii()):
+        if (type(arg) is int and LOW < arg < HIGH) or (type(arg) is str and arg.isascii()):
             continue
         if type(arg) not in SCALARS:
             return render_arguments(args)

@@ -15,7 +15,7 @@ from orbit_lite.model.json import kind_of, parse_strictly, write_json
 from orbit_lite.model.messages import Json, JsonText
 
 #: Integers between these are written without checking their size.
-_LOW, _HIGH = -(1 << 64), 1 << 64
+LOW, HIGH = -(1 << 64), 1 << 64
 
 #: Types whose values need no copy.
 SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -40,7 +40,7 @@ def render_json(value: object, name: str) -> str:
     Raises:
         SerializationError: The value is not a JSON value. The message begins with `name`.
     """
-    if type(value) is int and _LOW < value < _HIGH:
+    if type(value) is int and LOW < value < HIGH:
         return repr(value)
     texts = simple_texts((value,))
     return write_json(json_copy(value, name)) if texts is None else texts[0]
@@ -53,7 +53,7 @@ def simple_texts(values: Sequence[object]) -> list[str] | None:
     """
     texts = []
     for value in values:
-        if type(value) is int and _LOW < value < _HIGH:
+        if type(value) is int and LOW < value < HIGH:
             texts.append(repr(value))
         elif type(value) is str and value.isascii():
             texts.append(encode_basestring(value))
@@ -74,7 +74,7 @@ def json_copy(value: object, name: str, depth: int = DEEPEST_VALUE) -> Json:
     Raises:
         SerializationError: The value is not JSON. The message begins with `name`.
     """
-    if value is None or (type(value) is int and _LOW < value < _HIGH) or isinstance(value, bool):
+    if value is None or (type(value) is int and LOW < value < HIGH) or isinstance(value, bool):
         return value
     if type(value) is str and value.isascii():
         return value
