@@ -40,6 +40,11 @@ SHORT_ON_PYPY = ("tests/converters", "tests/raft", "tests/rpc/client/test_pool.p
 SHORT_ON_NEWEST = ("tests/values", "tests/actors/workflows/replay")
 #: The session `dormant` repeats the short tests of these paths: those of workflows, and of clocks that are set.
 WITH_DORMANT = ("tests/actors/workflows", "tests/actors/scheduled", "tests/actors/queues", "tests/jobs")
+#: The tests of the network layer. On its wheel, tests/network_layer.py skips those that ask for more.
+NETWORK = (
+    *(f"tests/{name}" for name in ("codec", "converters", "etcd", "grpcio", "http2", "laws", "model", "raft", "rpc")),
+    *("tests/services", "tests/storage", "tests/testing/check", "tests/testing/test_strategies.py"),
+)
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
@@ -199,7 +204,8 @@ def pypy_full(session: nox.Session) -> None:
     run_on_pypy(session, "default", ["--files-with=pypy", "-m", f"pypy and not ({OWN})", *session.posargs])
 
 
-def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
+def run_on_pypy(session: nox.Session, jit: str, arguments: list[str], wheel: str | None = None) -> None:
+    """Run pytest on PyPy, with this checkout installed, or with the `wheel` of the network layer."""
     found = subprocess.run([sys.executable, "scripts/pypy.py"], cwd=ROOT, capture_output=True, text=True, check=False)
     if found.returncode == UNAVAILABLE:
         give_up = session.error if os.environ.get("CI") else session.skip
@@ -207,12 +213,13 @@ def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
     if found.returncode:
         session.error(found.stderr)
     # Not one of nox's environments: nox looks for the interpreter before this session can provide it.
-    environment = ROOT / ".nox" / "pypy"
+    environment = ROOT / ".nox" / ("pypy" if wheel is None else "network_pypy")
     python = str(environment / "bin" / "python")
-    if not runs(python):
+    if wheel is not None or not runs(python):  # pip would keep an earlier build of the wheel
         without_pip = ["--without-pip"] if find_uv()[0] else []
         session.run(found.stdout.strip(), "-m", "venv", "--clear", *without_pip, str(environment), external=True)
-    session.run(*installer(python), "-q", ".[testing]", *groups("test", "django"), external=True)
+    ours = [".[testing]"] if wheel is None else [f"{wheel}[testing]", "uvicorn"]
+    session.run(*installer(python), "-q", *ours, *groups("test", "django"), external=True)
     session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     # One process: each further one would warm up a compiler of its own. -P: import the installed package.
     session.run(python, "--jit", jit, "-P", "-m", "pytest", *arguments, external=True)
@@ -310,6 +317,47 @@ def wheel(session: nox.Session) -> None:
     session.install(".")
     with tempfile.TemporaryDirectory() as folder, session.chdir(folder):
         session.run("orbit-lite", "demo", "--no-keep", env={"XDG_STATE_HOME": folder, "PYTHONPATH": None})
+
+
+def build_network_wheel(session: nox.Session) -> str:
+    command = [sys.executable, "scripts/network_wheel.py", str(session.cache_dir.resolve() / session.name)]
+    return subprocess.check_output(command, cwd=ROOT, text=True).strip()
+
+
+@nox.session(reuse_venv=False)
+def network_wheel(session: nox.Session) -> None:
+    """Install the wheel of the network layer into an empty environment, and run README's examples of that layer."""
+    wheel = build_network_wheel(session)
+    session.install(wheel)
+    session.run("python", "-I", "tests/scripts/network_wheel_checks.py", "without_extras")
+    session.install(f"{wheel}[testing]", "pytest")
+    session.run("python", "-I", "tests/scripts/network_wheel_checks.py", "with_pytest")
+
+
+@nox.session(reuse_venv=False)
+def network(session: nox.Session) -> None:
+    """Let pip replace the network wheel by the full wheel, and the reverse. Then run the layer's cheap tests on it."""
+    wheel = build_network_wheel(session)
+    session.install(f"{wheel}[testing]", "pip", *groups("test", "peers"))
+    with tempfile.TemporaryDirectory() as folder:
+        session.run("hatchling", "build", "--target=wheel", f"--directory={folder}")
+        session.install(*PROJECT["project"]["dependencies"], *PROJECT["project"]["optional-dependencies"]["generate"])
+        pip = ("python", "-m", "pip", "install", "--quiet", "--no-index", "--no-compile")
+        with session.chdir(folder):
+            session.run(*pip, *Path(folder).glob("*.whl"))
+            session.run("orbit-lite", "demo", "--no-keep", env={"XDG_STATE_HOME": folder}, silent=True)
+            session.run(*pip, wheel)
+    session.run("python", "-I", "tests/scripts/network_wheel_checks.py", "examples")
+    session.env["HYPOTHESIS_PROFILE"] = "quick"  # `tests` and `short` have had all examples
+    run_in_workers(session, *(session.posargs or ["-m", f"not (slow or {OWN})", *NETWORK]))
+
+
+@nox.session(python=False)
+def network_pypy(session: nox.Session) -> None:
+    """Run the short tests of the network layer on its wheel, on PyPy."""
+    session.env["HYPOTHESIS_PROFILE"] = "quick"
+    chosen = ["-m", f"({SHORT}) and not same_everywhere", "--assert=plain", "--showlocals", *NETWORK]
+    run_on_pypy(session, PYPY_JIT, session.posargs or chosen, build_network_wheel(session))
 
 
 @nox.session

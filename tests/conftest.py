@@ -26,6 +26,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from orbit_lite._left_out import LEFT_OUT
 from orbit_lite.fast import FAST
 from orbit_lite.security._signing.tools import can_sign, sign
 from orbit_lite.security.certificates import Subject
@@ -229,6 +230,8 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if config.option.uvloop:
         config.pluginmanager.register(_Uvloop())
+    if LEFT_OUT:
+        config.pluginmanager.import_plugin("tests.network_layer")
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = SEED
 

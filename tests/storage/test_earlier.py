@@ -8,7 +8,6 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConsensus, StateMachines
 from orbit_lite.storage import SqliteLogStore, import_snapshot
@@ -36,6 +35,8 @@ class Ledger:
 
 async def go_on(folder: Path, cluster_id: str, lines: list[bytes]) -> None:
     """Start a node on the store, twice, with a machine more than it had."""
+    from orbit_lite.directory.replicated.machine import DirectoryMachine
+
     for _ in range(2):
         ledger, directory, added = Ledger(), DirectoryMachine(), Ledger()
         machines: StateMachines = {"data": ledger, "directory": directory, "added": added}

@@ -10,7 +10,6 @@ from orbit_lite.model import LogEntry
 from orbit_lite.raft import HardState, LogStore, SnapshotChunk, SnapshotMeta
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.log_store_contract import CONTRACT, Shelf
-from orbit_lite.testing.simulation.disk import SimulatedDisk
 
 
 class Standing:
@@ -37,6 +36,8 @@ class Forgetful(MemoryLogStore):
 
 @pytest.mark.parametrize("check", CONTRACT, ids=lambda check: str(check.__name__))
 def test_the_simulated_disk_keeps_the_contract(check: Callable[[Shelf], None]) -> None:
+    from orbit_lite.testing.simulation.disk import SimulatedDisk
+
     check(Standing(SimulatedDisk("disk")))
 
 

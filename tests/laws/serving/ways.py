@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from orbit_lite._left_out import is_left_out
+
 #: Seconds after which a test stops waiting for something that must happen.
 PATIENCE = 60
 #: The ports that each way has. "run" is `orbit-lite run`, and "workers" adds `--workers 2`.
@@ -35,7 +37,7 @@ def arguments_of(way, app, bind):
         pytest.skip("uvicorn is not installed")
     if way not in ("run", "workers"):
         return ["-m", "host", way, app, bind]
-    if not find_spec("orbit_lite.cli"):
+    if is_left_out("orbit_lite.cli"):
         pytest.skip(f"the way {way!r} needs the command line, which is not installed")
     if way == "workers" and sys.platform == "win32":
         pytest.skip("the tests end workers by signals, which Windows lacks")

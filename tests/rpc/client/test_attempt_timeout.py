@@ -15,7 +15,6 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality
 
-from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite.errors import Executed, OverloadedError, Status
 from orbit_lite.rpc import (
     BalancedChannel,
@@ -214,6 +213,8 @@ async def test_hedging_and_a_retry_policy_take_precedence(connect: Any) -> None:
 
 
 async def test_actor_calls_have_no_limit() -> None:
+    from orbit_lite import OrbitClient, OrbitNode, actor
+
     @actor("Clock")
     class Clock:
         async def time_left(self) -> float:

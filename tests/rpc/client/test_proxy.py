@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite import ConfigurationError, ConnectError, OrbitClient, OrbitNode, actor
+from orbit_lite import ConfigurationError, ConnectError
 from orbit_lite.rpc import (
     AsgiServer,
     BalancedChannel,
@@ -148,6 +148,8 @@ async def test_each_kind_of_channel_leaves_the_name_to_the_proxy(port):
 
 
 async def test_a_client_of_actors_takes_a_proxy():
+    from orbit_lite import OrbitClient, OrbitNode, actor
+
     @actor("Bell")
     class Bell:
         async def ring(self) -> int:

@@ -7,11 +7,9 @@ import subprocess
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 
-from orbit_lite import OrbitNode
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Server
 from orbit_lite.security import ClusterCredentials, CredentialFiles
-from orbit_lite.security.security_config import SecurityConfig
 from tests.rpc.conftest import PATH, Service
 
 
@@ -142,6 +140,9 @@ async def test_a_certificate_for_servers_serves_beside_a_pool_that_never_calls(f
 
 
 async def test_a_node_refuses_a_certificate_for_servers_since_it_calls_other_nodes(for_servers):
+    from orbit_lite import OrbitNode
+    from orbit_lite.security.security_config import SecurityConfig
+
     security = SecurityConfig(certificate=for_servers.certificate, key=for_servers.key, roots=for_servers.roots)
     with pytest.raises(ConfigurationError, match="certificate purpose"):
         await OrbitNode(port=0, security=security).start()

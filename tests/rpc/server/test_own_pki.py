@@ -9,11 +9,10 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_lite import ConfigurationError, ConnectError, OrbitNode
+from orbit_lite import ConfigurationError, ConnectError
 from orbit_lite.rpc import Channel, ConnectionPool, Server
 from orbit_lite.rpc.tls import FixedCredentials, client_context
 from orbit_lite.security import ClusterCredentials, CredentialFiles
-from orbit_lite.security.security_config import SecurityConfig
 from tests.rpc.server.test_mutual_tls import ask, context, files
 
 pytestmark = pytest.mark.pypy
@@ -198,6 +197,9 @@ def test_the_chain_of_a_certificate_is_not_trusted_by_itself(issue, tmp_path):
 
 
 async def test_a_node_trusts_no_intermediate_ca_without_its_root(issue):
+    from orbit_lite import OrbitNode
+    from orbit_lite.security.security_config import SecurityConfig
+
     own = issue("shop")
     with pytest.raises(ConfigurationError, match="ends at an intermediate CA"):
         await OrbitNode(

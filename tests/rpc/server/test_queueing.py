@@ -13,7 +13,6 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite.errors import Executed, LoadShed
 from orbit_lite.rpc import ConnectionPool, Server, ServerConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.wire.overload import is_critical
-from orbit_lite.security.permissions import METHODS
 
 WORK, VOTE = "/test.Busy/Work", "/orbit.consensus.RaftConsensus/RequestVote"
 IMPATIENT = ServerConfig(max_queue_time=0.005)
@@ -91,5 +90,7 @@ async def test_a_pool_slows_a_burst_down_and_loses_no_call() -> None:
 
 
 def test_of_all_methods_of_a_node_only_calls_of_actors_are_shed() -> None:
+    from orbit_lite.security.permissions import METHODS
+
     shed = {path for path in METHODS if not is_critical([(":path", path)])}
     assert shed == {"/orbit.lite.Actors/Invoke", "/orbit.lite.Actors/Stream"}

@@ -5,8 +5,7 @@ import math
 
 from betterproto.lib.google.protobuf import StringValue
 
-from orbit_lite import BalancedChannel, ConnectionPool, OrbitClient, OrbitNode, actor
-from orbit_lite.actors import ActorConfig
+from orbit_lite import BalancedChannel, ConnectionPool
 from orbit_lite.model import AddressableReference
 from tests.rpc.conftest import PATH
 
@@ -27,6 +26,9 @@ async def test_an_infinite_timeout_is_not_sent(serve):
 
 
 async def test_an_actor_call_with_an_infinite_timeout_outlasts_the_default_of_its_node():
+    from orbit_lite import OrbitClient, OrbitNode, actor
+    from orbit_lite.actors import ActorConfig
+
     @actor("Slow")
     class Slow:
         async def work(self) -> str:

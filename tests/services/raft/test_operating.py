@@ -8,7 +8,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
-from orbit_lite.cli.main import main
 from orbit_lite.raft import ChangeRefused
 from orbit_lite.services import RaftAdminService
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, _kept, contents, export_snapshot, read_backup
@@ -46,6 +45,8 @@ def table(reserve_port):
 
 @pytest.fixture
 def command(capsys):
+    from orbit_lite.cli.main import main
+
     async def run(*words):
         status = await asyncio.to_thread(main, ["raft", *map(str, words)])
         return status, "".join(capsys.readouterr())

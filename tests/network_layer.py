@@ -1,0 +1,40 @@
+"""On the wheel of the network layer, skips each test that itself asks for more. conftest.py registers these hooks.
+
+If a module of the layer asks for more, the test fails.
+"""
+
+import traceback
+
+import pytest
+
+from orbit_lite._left_out import NeedsFullInstall
+
+#: The modules that import a name on a program's behalf.
+_LOADERS = {"orbit_lite._left_out", "orbit_lite._lazy", "orbit_lite._compat.paths", "orbit_lite.testing.plugin"}
+
+
+def _reason_to_skip(call):
+    error = call.excinfo and call.excinfo.value
+    while error is not None and not isinstance(error, NeedsFullInstall):
+        error = error.__cause__  # pytest wraps the error of a file's import
+    if error is None:
+        return None
+    modules = {frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)}
+    return None if any(name.startswith("orbit_lite.") for name in modules - _LOADERS) else "needs the full install"
+
+
+def _skip_if_needed(report, node, call):
+    if reason := _reason_to_skip(call):
+        report.outcome, report.longrepr = "skipped", (str(node.path), 1, reason)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    report = yield
+    return _skip_if_needed(report, collector, report.call)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    return _skip_if_needed((yield), item, call)

@@ -1,0 +1,69 @@
+"""Checks an environment that has only the wheel of the network layer. `nox -s network_wheel` runs this program."""
+
+import importlib
+import inspect
+import os
+import pkgutil
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from importlib import metadata
+from pathlib import Path
+
+import orbit_lite
+
+README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
+
+
+def example(heading):
+    return re.search(rf"## {heading}\n.*?```python\n(.*?)```", README, re.DOTALL)[1]
+
+
+def run(program):
+    return subprocess.check_output([sys.executable, "-I", "-c", program], text=True).split()
+
+
+def check_without_extras():
+    assert {"click", "cronsim", "rich", "uvicorn"}.isdisjoint(found.name for found in metadata.distributions())
+    check_examples()
+
+
+def check_examples():
+    assert metadata.version("orbit-lite") == f"{orbit_lite.__version__}+network"
+    assert shutil.which("orbit-lite", path=os.path.dirname(sys.executable)) is None
+    assert run(example("Serve and stream through a pool")) == ["1", "2", "3"]
+    assert run(example("Replicate a command with Raft")) == ["b'hello'"]
+    for statement in (
+        "from orbit_lite import OrbitNode",
+        "from orbit_lite import node",
+        "from orbit_lite.node.node import OrbitNode",
+        "from orbit_lite.services import ActorsService",
+        "from orbit_lite.services.actors import peers",
+        "from orbit_lite.testing import MemoryNode",
+    ):
+        try:
+            exec(statement)  # noqa: S102
+        except ImportError as error:
+            assert "needs the full install" in str(error), statement  # noqa: PT017
+        else:
+            raise AssertionError(statement)
+    assert not hasattr(orbit_lite, "no_such_name")
+
+
+def check_with_pytest():
+    with tempfile.TemporaryDirectory() as folder:
+        tests = example("Test a property") + "def test_the_plugin(free_port): assert free_port\n"
+        Path(folder, "test_readme.py").write_text(tests, encoding="utf-8")
+        assert "2 passed" in subprocess.check_output([sys.executable, "-m", "pytest", "-q"], cwd=folder, text=True)
+    for found in (orbit_lite.__spec__, *pkgutil.walk_packages(orbit_lite.__path__, "orbit_lite.")):
+        if not found.name.endswith((".__main__", ".pyca")):  # a program, and the user of the extra `security`
+            module = importlib.import_module(found.name)
+            inspect.getmembers(module)
+            for name in getattr(module, "__all__", ()):
+                getattr(module, name)
+
+
+if __name__ == "__main__":
+    globals()[f"check_{sys.argv[1]}"]()

@@ -1,0 +1,57 @@
+"""The wheel of the network layer, as a file. The sessions `network_wheel` and `network` install it."""
+
+import shutil
+import subprocess
+import sys
+from zipfile import ZipFile
+
+import pytest
+from packaging.metadata import Metadata
+
+import orbit_lite
+from network_wheel import ROOT, build
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    return build(tmp_path_factory.mktemp("dist"))
+
+
+@pytest.fixture
+def copy(tmp_path):
+    """A copy of the source whose files have other times and modes."""
+    for name in ("orbit_lite", "gen", "scripts"):
+        without_caches = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(ROOT / name, tmp_path / name, ignore=without_caches, copy_function=shutil.copyfile)
+    for name in ("pyproject.toml", "LICENSE"):
+        shutil.copyfile(ROOT / name, tmp_path / name)
+    return tmp_path
+
+
+def test_the_same_source_gives_the_same_bytes_with_only_the_standard_library(wheel, copy):
+    (copy / "orbit_lite/rpc/.DS_Store").write_text("left by a file manager")
+    command = [sys.executable, "-I", "-S", "scripts/network_wheel.py", "new/dist"]
+    printed = subprocess.check_output(command, cwd=copy, text=True).strip()
+    assert (copy / printed).read_bytes() == wheel.read_bytes()
+    assert wheel.name == f"orbit_lite-{orbit_lite.__version__}+network-py3-none-any.whl"
+
+
+def test_it_is_small_and_requires_only_what_it_imports(wheel):
+    with ZipFile(wheel) as archive:
+        about = Metadata.from_email(archive.read(f"orbit_lite-{orbit_lite.__version__}+network.dist-info/METADATA"))
+    required = {requirement.name for requirement in about.requires_dist if requirement.marker is None}
+    assert required == {"betterproto", "grpclib", "h11", "hpack", "multidict"}
+    assert wheel.stat().st_size < 1_400_000
+
+
+def test_the_contract_names_an_import_that_leaves_the_layer(copy):
+    pytest.importorskip("importlinter", reason="import-linter's graph is a compiled extension, not to be had on PyPy")
+    (copy / "orbit_lite/services/health.py").write_text("import orbit_lite.services.actors.peers\n")
+    program = "from importlinter.cli import lint_imports_command; lint_imports_command()"
+    done = subprocess.run(
+        [sys.executable, "-c", program, "--contract=network"], cwd=copy, capture_output=True, text=True
+    )
+    assert done.returncode == 1
+    assert "orbit_lite.services.health imports orbit_lite.services.actors.peers" in done.stdout
