@@ -31,7 +31,7 @@ from orbit_lite._actors.workflows import keyed_calls
 from orbit_lite._actors.workflows.handle import WorkflowRun
 from orbit_lite._actors.workflows.launching import launch_of
 from orbit_lite._actors.workflows.messages import parse_run_id
-from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow, running_workflow
+from orbit_lite._actors.workflows.own_code import refuse_in_workflow, running_workflow
 from orbit_lite._actors.workflows.targets import class_target, target_of
 from orbit_lite._values.arguments import render_arguments, split_stamps
 from orbit_lite._values.changes.stamps import doubt_listeners

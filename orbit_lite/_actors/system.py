@@ -47,7 +47,7 @@ from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.control.loading import LazyWorkflows, note_programs
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.guards import GUARDS
-from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
+from orbit_lite._actors.workflows.own_code import refuse_in_workflow
 from orbit_lite._actors.workflows.step_waits import SYSTEM_METHODS
 from orbit_lite._actors.workflows.stops import waits_for
 from orbit_lite._compat import old_calls

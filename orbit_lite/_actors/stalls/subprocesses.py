@@ -18,8 +18,8 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import refuse_while_importing
 from orbit_lite._actors.workers.pool import Call, CannotTravel, WorkerCall, Workers
 from orbit_lite._actors.workflows.execution.step_calls import current_key
+from orbit_lite._actors.workflows.own_code import outside_step
 from orbit_lite._actors.workflows.replay.replay import current_replay
-from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
 from orbit_lite._actors.workflows.step_waits import note_key_read
 
 __all__ = ["in_subprocess"]

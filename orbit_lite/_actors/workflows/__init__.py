@@ -14,6 +14,7 @@ The files here are what callers and the lower layers of the actor system see:
     launching, keywords     what `launch` does; which keyword arguments it and `step` forward
     messages, keyed_calls   the forms of the calls about runs
     guards, deadlocks, deliveries, step_waits       what workflows add to turns, transactions and scheduled calls
+    own_code                tells whether a workflow's own code is running
     missing                 names the types that no node hosts
     launchers, telemetry    who has launched a run; its metrics and spans
 

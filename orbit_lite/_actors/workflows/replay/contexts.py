@@ -10,9 +10,9 @@ from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import workflow_caller
 from orbit_lite._actors.workflows.guards import current_run_id, current_workflow
+from orbit_lite._actors.workflows.own_code import outside_step
 from orbit_lite._actors.workflows.replay.queued_calls import Body
 from orbit_lite._actors.workflows.replay.replay import current_replay
-from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
 
 
 class _NoCalls:

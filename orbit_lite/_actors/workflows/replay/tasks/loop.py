@@ -23,20 +23,19 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, NoReturn
 
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.own_code import WorkflowLoopBase, outside_step
 from orbit_lite._actors.workflows.replay.tasks.branches import Branch, Future, InOrder
 from orbit_lite._actors.workflows.replay.tasks.ending import Ending
 from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
 from orbit_lite._actors.workflows.replay.tasks.task import Task
 from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite._runtime.internals import (
-    CustomLoop,
     asyncio_caller,
     convert_wait_sets,
     enter_task,
     has_unseen_exception,
     leave_task,
     run_handle,
-    running_loop,
     set_running_loop,
 )
 
@@ -74,7 +73,7 @@ class _Failure(NamedTuple):
     is_new: bool
 
 
-class WorkflowLoop(CustomLoop):
+class WorkflowLoop(WorkflowLoopBase):
     """The deterministic event loop that runs a workflow's code in one replay. It runs only inside `run_ready`.
 
     Args:
@@ -472,27 +471,3 @@ def _unwind(coroutine: Any) -> None:
         _endless.append(_endless)
         atexit.register(gc.freeze)
     _endless.append(coroutine)
-
-
-def running_workflow() -> WorkflowLoop | None:
-    """Return the loop of the workflow whose own code runs now, if any."""
-    loop = running_loop()
-    return loop if isinstance(loop, WorkflowLoop) else None
-
-
-def refuse_in_workflow(what: str) -> None:
-    """Raise Misuse if the caller is a workflow's own code, outside a step.
-
-    Args:
-        what: the forbidden action, in words that follow "a workflow cannot".
-    """
-    if running_workflow() is not None:
-        raise outside_step(what)
-
-
-def outside_step(what: str) -> Misuse:
-    """Return the error for a workflow that does something outside a step that only a step may do."""
-    return Misuse(
-        f"a workflow cannot {what} outside a step, because its code runs again after each wait and crash: write "
-        "`await self.context.step(name, function, *arguments)`"
-    )
