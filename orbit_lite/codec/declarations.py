@@ -17,9 +17,10 @@ from typing import Any, Final
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite.codec.errors import DescriptorError
 from orbit_lite.codec.plan import UNSET, raw_state
 from orbit_lite.codec.wire import MAX_FIELD_NUMBER
-from orbit_lite.errors import SerializationError, Status, quote
+from orbit_lite.errors import Status, quote
 
 __all__ = [
     "DescriptorError",
@@ -59,12 +60,6 @@ _LONGEST_NAME = 1000
 
 #: The most fields in one message. The time to build a dataclass grows with the square of their number.
 _MOST_FIELDS = 4000
-
-
-class DescriptorError(SerializationError):
-    """A descriptor that contradicts itself, another one, or protobuf's rules."""
-
-    orb_code = "ORB-1505"
 
 
 class SymbolNotFound(DescriptorError):

@@ -29,6 +29,7 @@ from betterproto.casing import snake_case
 from betterproto.enum import EnumType
 
 from orbit_lite.codec._json.extensions import KnownExtension
+from orbit_lite.codec._json.messages import WELL_KNOWN
 from orbit_lite.codec.binary import decode
 from orbit_lite.codec.declarations import (
     DescriptorError,
@@ -60,30 +61,6 @@ __all__ = [
     "ServiceDescriptor",
     "SymbolNotFound",
 ]
-
-#: Full name → class. These are always betterproto's own classes, which `orbit_lite.codec.json` knows.
-WELL_KNOWN: dict[str, type[betterproto.Message]] = {
-    f"google.protobuf.{cls.__name__}": cls
-    for cls in (
-        pb.Any,
-        pb.BoolValue,
-        pb.BytesValue,
-        pb.DoubleValue,
-        pb.Duration,
-        pb.Empty,
-        pb.FieldMask,
-        pb.FloatValue,
-        pb.Int32Value,
-        pb.Int64Value,
-        pb.ListValue,
-        pb.StringValue,
-        pb.Struct,
-        pb.Timestamp,
-        pb.UInt32Value,
-        pb.UInt64Value,
-        pb.Value,
-    )
-}
 
 #: The longest name, in characters, for which similar names are suggested: the search takes quadratic time.
 _LONGEST_HINTED = 200

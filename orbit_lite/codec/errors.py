@@ -40,6 +40,12 @@ class EncodeError(SerializationError):
         self.problem = problem
 
 
+class DescriptorError(SerializationError):
+    """A descriptor that contradicts itself, another one, or protobuf's rules."""
+
+    orb_code = "ORB-1505"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CodecLimits(Config):
     """The largest messages that `decode` accepts."""

@@ -20,13 +20,18 @@ pytestmark = pytest.mark.newest
 
 NEVER = ".node ._admin .storage .security.credentials ._actors.system sqlite3 h2 h11 click rich uvicorn multiprocessing"
 NO_CLIENT = f"{NEVER} .raft .rpc.server.serving"
+NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors"
 
 
 @pytest.mark.parametrize(
     ("name", "most", "forbidden"),
     [
-        ("Channel", 120, f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors .rpc.client.pool"),
-        ("OrbitClient", 315, f"{NO_CLIENT} ._actors.workflows.primitives ._actors.calls.cell"),
+        ("Channel", 120, f"{NO_CHANNEL} .rpc.client.pool .rpc.client.retry .codec.descriptors"),
+        (
+            "OrbitClient",
+            315,
+            f"{NO_CLIENT} ._actors.workflows.primitives ._actors.workflows.replay ._actors.calls.cell",
+        ),
         ("GrpcRaftTransport", 205, f"{NEVER} ._actors ._store .directory"),
     ],
     ids=["Channel", "OrbitClient", "GrpcRaftTransport"],
@@ -42,7 +47,7 @@ async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, for
 
 #: Beginnings of the modules that a lone node without workflows, backups or an admin page has no use for.
 UNUSED_BY_BANK = """
-_actors.workflows.execution _actors.workflows.replay.replay _actors.workflows.primitives
+_actors.workflows.execution _actors.workflows.replay _actors.workflows.primitives
 _actors.workflows.control.hosting _actors.workflows.activation.host
 _backup.archive _backup.file _backup.keys _backup.online _backup.restore _store.postgres _store.sqlite.salvage
 _admin.data.exporting _admin.data.importing _admin.data.renaming _admin.doctor

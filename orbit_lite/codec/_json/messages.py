@@ -15,8 +15,7 @@ from orbit_lite.codec._given import list_to_send
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.extensions import known_extensions, read_extensions
 from orbit_lite.codec.binary import decode, encode
-from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError
-from orbit_lite.codec.errors import CodecLimits, DecodeError
+from orbit_lite.codec.errors import CodecLimits, DecodeError, DescriptorError
 from orbit_lite.codec.plan import CLASSES, UNSET, FieldPlan, Label, converted, field_states, is_sent, json_name, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
@@ -30,6 +29,30 @@ Types = Callable[[str], type[betterproto.Message]]
 
 #: The most levels of nested messages, including the outermost, as in google.protobuf's JSON.
 MAX_DEPTH = 100
+
+#: Full name → class. These are always betterproto's own classes, which `orbit_lite.codec.json` knows.
+WELL_KNOWN: dict[str, type[betterproto.Message]] = {
+    f"google.protobuf.{cls.__name__}": cls
+    for cls in (
+        pb.Any,
+        pb.BoolValue,
+        pb.BytesValue,
+        pb.DoubleValue,
+        pb.Duration,
+        pb.Empty,
+        pb.FieldMask,
+        pb.FloatValue,
+        pb.Int32Value,
+        pb.Int64Value,
+        pb.ListValue,
+        pb.StringValue,
+        pb.Struct,
+        pb.Timestamp,
+        pb.UInt32Value,
+        pb.UInt64Value,
+        pb.Value,
+    )
+}
 
 #: Messages that JSON shows as their single value, and the kind of that value.
 WRAPPERS = {cls: kind for cls in WELL_KNOWN.values() if (kind := cls.__name__.removesuffix("Value").lower()) in SCALARS}

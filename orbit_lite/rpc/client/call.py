@@ -19,13 +19,12 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, C
 from contextlib import AsyncExitStack, suppress
 from functools import cached_property
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from orbit_lite import _compat
 from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, InternalError, OrbitError
-from orbit_lite.rpc.client._calls.attempts import Attempts
 from orbit_lite.rpc.client._calls.states import COMMITTED, RECEIVING, SENDING, SENT, TENTATIVE, UNSENT
 from orbit_lite.rpc.client._calls.stream import Caller, ClientStream
 from orbit_lite.rpc.context import Peer
@@ -37,6 +36,9 @@ from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.framing import Framed, frame_message, framer
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 from orbit_lite.rpc.wire.serialization import encoder
+
+if TYPE_CHECKING:  # only pools and balancers retry
+    from orbit_lite.rpc.client._calls.attempts import Attempts
 
 __all__ = ["Caller", "ClientCall"]
 
