@@ -93,6 +93,7 @@ UPWARD = {
     "_actors.OtherRunners": "RunnerPeers",
     "_admin.Node": "OrbitNode",
     "_admin.Settings": "NodeConfig",
+    "_runtime.RetryRule": "Retries",
     "_values.MessageCodec": "ProtobufCodec",
     "directory.Host": "EtcdMembership",
     "raft.AddressTable": "GrpcRaftTransport",
