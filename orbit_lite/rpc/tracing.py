@@ -38,6 +38,7 @@ class CallTracing(Tracing):
     """Creates tracing spans for the calls of one server, channel or pool.
 
     Args:
+        ratio: the probability, from 0 to 1, that a call which is not part of a trace starts a new trace.
         decided_by: the name of a metadata entry. Normally a server may start a new trace for a call that arrives
             without a trace context. It does not if the call has this entry, which shows that the client has already
             decided not to trace the call.

@@ -148,6 +148,7 @@ nav:
       - Network layer:
           - gRPC: reference/python/orbit_lite.rpc.md
           - Interceptors: reference/python/orbit_lite.rpc.interceptors.md
+          - Traces of calls: reference/python/orbit_lite.rpc.tracing.md
           - In place of grpcio: reference/python/orbit_lite.grpcio.md
           - HTTP/2 settings: reference/python/orbit_lite.http2.md
           - Services and their clients: reference/python/orbit_lite.services.md
