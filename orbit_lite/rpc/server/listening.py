@@ -51,13 +51,13 @@ def _accept(make: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
 
 async def _resolve(hosts: str | Iterable[str] | None, family: int, flags: int) -> list[Any]:
     """Return the results of `getaddrinfo` for a host, or for several. Raises OSError."""
-    options = {"family": family, "type": socket.SOCK_STREAM, "flags": flags}
+    loop = asyncio.get_running_loop()
     found: list[Any] = []
     for host in [hosts] if hosts is None or isinstance(hosts, str) else hosts:
         if ip_of(host or "") is not None or resolve_if_threadless(host):
-            found += socket.getaddrinfo(host or None, 0, **options)
+            found += socket.getaddrinfo(host or None, 0, family, socket.SOCK_STREAM, 0, flags)
         else:
-            found += await asyncio.get_running_loop().getaddrinfo(host or None, 0, **options)
+            found += await loop.getaddrinfo(host or None, 0, family=family, type=socket.SOCK_STREAM, flags=flags)
     return found
 
 
