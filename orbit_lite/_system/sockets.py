@@ -21,6 +21,8 @@ BALANCES_PORTS: Final = CAN_REUSE_PORT and sys.platform == "linux"
 BACKLOG: Final = 1024
 #: How many free ports are tried until one is free at all addresses of a host.
 _PORT_ATTEMPTS: Final = 20
+#: The errors by which a machine says that it lacks an address, or its whole family.
+_NO_SUCH_ADDRESS: Final = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL)
 #: The addresses for all interfaces and for loopback.
 _OVERLAPPING: Final = {socket.AF_INET: ("0.0.0.0", "127.0.0.1"), socket.AF_INET6: ("::", "::1")}  # noqa: S104
 
@@ -123,12 +125,21 @@ def _bind_each(found: Sequence[Any], port: int, bind: Callable[..., socket.socke
                 bound.append(undo.enter_context(bind(family, (ip, port, *scope))))
                 port = bound[0].getsockname()[1]
             except OSError as error:
-                if error.errno not in (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL):  # no IPv6
+                if error.errno not in _NO_SUCH_ADDRESS and not (family == socket.AF_INET6 and _is_ipv6_forbidden()):
                     raise
         undo.pop_all()
     if not bound:
         raise OSError(errno.EADDRNOTAVAIL, "this machine does not have that address")
     return bound
+
+
+def _is_ipv6_forbidden() -> bool:
+    """Return whether a sandbox refuses all sockets of IPv6. A bind to a forbidden port gives the same error."""
+    try:
+        socket.socket(socket.AF_INET6).close()
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
 
 
 def check_unshadowed(family: socket.AddressFamily, address: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import sys
 
@@ -87,3 +88,18 @@ async def test_a_server_that_names_the_family_ipv6_leaves_ipv4_to_others():
         await first.start("127.0.0.1", 0)
         await second.start("::", first.port, family=socket.AF_INET6)
         assert second.addresses == (f"[::]:{first.port}",)
+
+
+@pytest.mark.parametrize("code", [errno.EAFNOSUPPORT, errno.EACCES], ids=["absent", "forbidden"])
+async def test_a_host_without_sockets_of_ipv6_serves_ipv4(code, monkeypatch):
+    create = socket.socket.__init__
+
+    def create_unless_ipv6(sock, family=-1, *rest, **options):
+        if family == socket.AF_INET6:
+            raise OSError(code, "no IPv6")
+        create(sock, family, *rest, **options)
+
+    monkeypatch.setattr(socket.socket, "__init__", create_unless_ipv6)
+    async with Server([]) as server:
+        await server.start(port=0, flags=0)
+        assert server.addresses == (f"127.0.0.1:{server.port}",)
