@@ -2,6 +2,6 @@
 
 import sys
 
-from orbit_lite.cli.main import main
+from orbit_lite.cli.main import _program
 
-sys.exit(main())
+sys.exit(_program())

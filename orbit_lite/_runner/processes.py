@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import json
 import logging
-import multiprocessing
+import multiprocessing.util
 import signal
 import socket
 import sys
@@ -106,8 +107,12 @@ async def _serve_until_signal(
 # ---------------------------------------------------------------- workers
 
 
-def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> None:
-    """Serve in worker processes until a signal arrives. Raises OrbitError if they cannot start."""
+def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int, *, has_launcher: bool) -> None:
+    """Serve in worker processes until a signal arrives. Raises OrbitError if they cannot start.
+
+    Args:
+        has_launcher: a program of the user's has called the command in its own process.
+    """
     configure_logging(settings.log_level, settings.log_format)
     with ExitStack() as sockets:
         with ExitStack() as probes:  # unlike `_reserve`, `_listen` refuses a port that others are willing to share
@@ -122,7 +127,14 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int) -> Non
             # A worker gets no other worker's socket: when PyPy receives a socket, it makes all its copies blocking.
             entries = [partial(_work, settings, HttpSockets(http, sock, metrics_ports)) for sock in metrics]
         grace = settings.drain_timeout + CLEANUP
-        _StrictSupervisor(entries, reserved, grace, on_ready=partial(on_ready, ports), on_stop=sockets.close).run()
+        _StrictSupervisor(
+            entries,
+            reserved,
+            grace,
+            on_ready=partial(on_ready, ports),
+            on_stop=sockets.close,
+            has_launcher=has_launcher,
+        ).run()
 
 
 def _reserve(host: str, port: int) -> socket.socket:
@@ -181,6 +193,22 @@ def _work_spawned(work: Callable[[], None]) -> None:
             threading._shutdown()  # type: ignore[attr-defined]
 
 
+def _work_under_launcher(work: Callable[[], None]) -> None:
+    """Run a worker that multiprocessing has forked, and then the `atexit` handlers that the worker has registered.
+
+    From Python 3.13 on, multiprocessing does that itself.
+    """
+    if sys.version_info >= (3, 13):
+        work()
+    else:
+        atexit._clear()
+        atexit.register(multiprocessing.util._exit_function)  # type: ignore[attr-defined]
+        try:
+            _work_spawned(work)
+        finally:
+            atexit._run_exitfuncs()
+
+
 class _StrictSupervisor(_Supervisor):
     """The supervisor of `run_workers`, but it gives up on workers that cannot start, and obeys a second signal.
 
@@ -189,6 +217,7 @@ class _StrictSupervisor(_Supervisor):
     Args:
         on_ready: called with the names of the services, once all workers serve.
         on_stop: closes the supervisor's sockets, so that a successor can have the ports during the drain.
+        has_launcher: the process has a user's `finally` blocks and exit handlers, which no worker may run.
     """
 
     def __init__(
@@ -199,10 +228,12 @@ class _StrictSupervisor(_Supervisor):
         *,
         on_ready: Callable[[list[str]], None],
         on_stop: Callable[[], None],
+        has_launcher: bool,
     ) -> None:
         super().__init__(entries, reserved, grace, multiprocessing.get_context(START_METHOD))
         self._on_ready = on_ready
         self._on_stop = on_stop
+        self._has_launcher = has_launcher
         self._starting: set[_Place] = set()
         self._serving: set[_Place] = set()
         self._has_started = False
@@ -225,6 +256,8 @@ class _StrictSupervisor(_Supervisor):
     def _make_process(self, work: Callable[[], None], name: str) -> BaseProcess | ForkedProgram:
         if START_METHOD != "fork":
             return super()._make_process(partial(_work_spawned, work), name)
+        if self._has_launcher:
+            return super()._make_process(partial(_work_under_launcher, work), name)
 
         def work_forked() -> None:
             self._places = []  # the worker exits through `run`, which would kill the other workers

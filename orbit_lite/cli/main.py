@@ -18,6 +18,7 @@ from contextlib import redirect_stderr, redirect_stdout
 import click
 
 from orbit_lite._system.shell import drop_unread_output
+from orbit_lite.cli import _WHOLE_PROGRAM
 from orbit_lite.cli.output import Escaping
 from orbit_lite.cli.problems import FAILED, INTERRUPTED, Problem, show_verbs
 from orbit_lite.errors import OrbitError
@@ -129,12 +130,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return _run(arguments)
 
 
-def _run(arguments: Sequence[str] | None, project: object = None) -> int:
+def _program() -> int:
+    """Run `orbit-lite` or `python -m orbit_lite`. Unlike `main`, this has no program of the user's around it."""
+    return _run(None, _WHOLE_PROGRAM)
+
+
+def _run(arguments: Sequence[str] | None, caller: object = None) -> int:
     """Run the program, print any expected failure, and return the exit status.
 
     Args:
         arguments: the command line without the program's name. None uses `sys.argv`.
-        project: the `Project` of a command that embeds `serve`.
+        caller: the `Project` of a command that embeds `serve`, or `_WHOLE_PROGRAM`.
     """
     logging.getLogger("orbit_lite").addHandler(_SILENCE)
     args = list(sys.argv[1:] if arguments is None else arguments)
@@ -143,7 +149,7 @@ def _run(arguments: Sequence[str] | None, project: object = None) -> int:
             # Escape characters that the terminal cannot show, and let programs that read a pipe see each line at once.
             stream.reconfigure(errors="backslashreplace", line_buffering=True)
     try:
-        status = cli.main(args, prog_name="orbit-lite", standalone_mode=False, obj=project)
+        status = cli.main(args, prog_name="orbit-lite", standalone_mode=False, obj=caller)
     except click.ClickException as error:
         return Problem.of_usage(error).show(as_json=_wants_json(args))
     except OrbitError as error:

@@ -387,14 +387,43 @@ def test_a_failed_background_task_is_logged_although_the_clean_up_waits_for_it(r
     assert command.wait(PATIENCE) == 1
 
 
+ENDING = """
+import atexit, concurrent.futures
+atexit.register(say, "atexit")
+pool = concurrent.futures.ProcessPoolExecutor(1)
+pool.submit(int).result()
+"""
+
+
 @pytest.mark.slow
 def test_a_spawned_worker_ends_its_process_pool_and_runs_atexit(run, tmp_path):
-    ending = "import atexit, concurrent.futures as f; atexit.register(say, 'atexit'); pool = f.ProcessPoolExecutor(1)"
-    (tmp_path / "till.py").write_text(f"{PROGRAM}\n{ending}; pool.submit(int).result()", "utf-8")
+    (tmp_path / "till.py").write_text(PROGRAM + ENDING, "utf-8")
     program = "import orbit_lite._system.processes as p; p.START_METHOD = 'spawn'; import orbit_lite.__main__"
     command = run("till:Till", "--workers", 1, launcher=("-c", program)).ready()
     command.terminate()
     assert command.communicate(timeout=PATIENCE)[0] == "atexit\n"
+
+
+LAUNCHER = """
+import atexit, multiprocessing, os, tempfile, time
+from orbit_lite.cli.main import main
+
+if __name__ == "__main__":
+    atexit.register(print, "the launcher's atexit")
+    helper = multiprocessing.Process(target=time.sleep, args=[600], daemon=True)
+    helper.start()
+    with tempfile.TemporaryDirectory() as folder:
+        print(main(), os.path.exists(folder), helper.is_alive())
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_runs_its_own_exit_steps_but_not_those_of_a_launcher(run, tmp_path):
+    (tmp_path / "till.py").write_text(PROGRAM + ENDING, "utf-8")
+    (tmp_path / "launch.py").write_text(LAUNCHER, "utf-8")
+    command = run("till:Till", "--workers", 1, launcher=["launch.py"]).ready()
+    command.terminate()
+    assert command.communicate(timeout=PATIENCE)[0].splitlines() == ["atexit", "0 True True", "the launcher's atexit"]
 
 
 @pytest.mark.slow

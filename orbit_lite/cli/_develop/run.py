@@ -14,6 +14,7 @@ from orbit_lite._runner.settings import Settings
 from orbit_lite._runtime.pauses import limit_pauses
 from orbit_lite._system.processes import allow_more_files, allow_restarts, usable_cores
 from orbit_lite._text import ip_of, is_loopback
+from orbit_lite.cli import _WHOLE_PROGRAM
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli.options import Duration, WholeNumber, json_option
 from orbit_lite.cli.output import print_json
@@ -146,7 +147,8 @@ def run(
     on_ready = partial(_tell_ready, settings, as_json=as_json)
     with exiting_on_sigterm():
         if workers is not None:
-            serve_in_workers(settings, on_ready, workers)
+            has_launcher = click.get_current_context().obj is not _WHOLE_PROGRAM
+            serve_in_workers(settings, on_ready, workers, has_launcher=has_launcher)
         elif reload:
             reloader = Reloader(partial(print, file=sys.stderr))
             serve = partial(serve_here, settings, on_ready, reloader)
