@@ -105,10 +105,13 @@ class Load:
         self._setting = setting
         self._on_eviction = on_eviction
 
-    def enforce(self) -> None:
+    def enforce(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         """End streams until the memory in use fits the limit.
 
         Each step picks the peer that uses the most memory, then its fullest connection, then the largest stream there.
+
+        Args:
+            loop: by default the running loop. trio-asyncio has none while it reads a socket.
         """
         while self.size > self.limit and (liable := self._liable()):
             by_owner: Counter[object] = Counter()
@@ -117,7 +120,7 @@ class Load:
             fullest = max(liable, key=lambda backlog: (by_owner[backlog.owner], backlog.size))
             stream = max(reversed(fullest.held), key=fullest.held.__getitem__)  # of equals the newest
             if not self.evicted:
-                asyncio.get_running_loop().call_soon(self._end_turn)
+                (loop or asyncio.get_running_loop()).call_soon(self._end_turn)
             self.evicted += fullest.held[stream]
             self._evict(fullest, stream)
 
