@@ -17,6 +17,29 @@ from orbit_lite.security.certificates import common_names
 _log = logging.getLogger("orbit_lite.security")
 
 
+def context_with_roots(protocol: int, roots: Path) -> ssl.SSLContext:
+    """Return a new context that has loaded a file of trusted CAs. Raises OSError.
+
+    A cross-signed CA has two certificates. OpenSSL follows only the certificate that it has loaded first, even if the
+    file lacks that certificate's issuer. So this function then loads the other certificate first.
+    """
+    context = ssl.SSLContext(protocol)
+    context.load_verify_locations(roots)
+    authorities = context.get_ca_certs()
+    subjects = {authority["subject"] for authority in authorities}
+    dead_ends = {authority["subject"] for authority in authorities if authority["issuer"] not in subjects}
+    preferred = [
+        encoded
+        for authority, encoded in zip(authorities, context.get_ca_certs(binary_form=True), strict=True)
+        if authority["subject"] in dead_ends and authority["issuer"] in subjects
+    ]
+    if preferred:
+        context = ssl.SSLContext(protocol)
+        context.load_verify_locations(cadata=b"".join(preferred))
+        context.load_verify_locations(roots)
+    return context
+
+
 def may_end_at_intermediate(context: ssl.SSLContext, roots: Path) -> bool:
     """Return whether to set OpenSSL's switch, and warn if the limits of a CA then lapse.
 

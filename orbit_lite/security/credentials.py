@@ -29,7 +29,7 @@ from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitErro
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc._decisions import decided
 from orbit_lite.rpc.tls import Sessions, _KnowsClients, _ServerCertificate, restrict_to_http2
-from orbit_lite.security._anchors import may_end_at_intermediate
+from orbit_lite.security._anchors import context_with_roots, may_end_at_intermediate
 from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.authority import _RESTORED
 from orbit_lite.security.certificates import common_names, is_for_host
@@ -398,9 +398,8 @@ def _hosts_in(path: Path) -> list[str]:
 
 
 def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
+    context = context_with_roots(protocol, files.roots)
     restrict_to_http2(context)
-    context.load_verify_locations(files.roots)
     if files.certificate is not None:
         context.load_cert_chain(files.certificate, files.key, password=_no_password)
     return context

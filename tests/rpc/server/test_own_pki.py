@@ -153,14 +153,16 @@ def limited(issue):
     return root.certificate, issue("issuing", by="limited", is_ca=True).certificate
 
 
-@pytest.mark.parametrize("is_cross_signed", [False, True])
-async def test_the_limits_of_a_root_hold_beside_its_intermediate(issue, limited, is_cross_signed, tmp_path, caplog):
-    if is_cross_signed:  # by a CA that the file lacks
+@pytest.mark.parametrize("cross_signed", [None, "first", "last"])
+async def test_the_limits_of_a_root_hold_beside_its_intermediate(issue, limited, cross_signed, tmp_path, caplog):
+    authorities = limited
+    if cross_signed:  # by a CA that the file lacks
         command = "openssl x509 -in limited.crt -CA company.crt -CAkey company.key -out crossed.crt"
         await asyncio.to_thread(subprocess.run, command.split(), cwd=limited[0].parent, check=True)
-        limited = (*limited, limited[0].with_name("crossed.crt"))
+        crossed = limited[0].with_name("crossed.crt")
+        authorities = (crossed, *limited) if cross_signed == "first" else (*limited, crossed)
     inside, outside = issue("inside", "DNS:localhost", by="issuing"), issue("outside", "DNS:bank.test", by="issuing")
-    ours = ClusterCredentials(replace(inside, roots=bundle(tmp_path, *limited)), "shop")
+    ours = ClusterCredentials(replace(inside, roots=bundle(tmp_path, *authorities)), "shop")
     assert await ask(ours, context(limited[0], inside)) == "localhost"
     with pytest.raises(ConnectError):
         await ask(ours, context(limited[0], outside))
