@@ -47,7 +47,10 @@ class PendingGuards:
         """Return when all guards have admitted the call. Raises like `run_guards`."""
         while True:
             awaited = self.result
-            self.result = await (asyncio.wrap_future(awaited) if isinstance(awaited, Future) else awaited)
+            if isinstance(awaited, Future) or asyncio.isfuture(awaited):  # other calls may share it
+                self.result = await asyncio.shield(asyncio.wrap_future(awaited))
+            else:
+                self.result = await awaited
             # Some objects, such as the pools of databases, give themselves whenever they are awaited.
             if self.result is awaited or not _must_wait_for(self.result):
                 break

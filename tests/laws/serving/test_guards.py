@@ -80,6 +80,15 @@ async def test_the_deadline_cancels_a_guard(cell):
     await cell.served.until(lambda: events_of(cell.served, call_id) == ["waits", "cancelled"])
 
 
+async def test_a_call_that_ends_leaves_a_shared_future_to_other_calls(cell):
+    metadata = {"id": next(ids), "service": "shared"}
+    for timeout in (0.05, 0.1, 0.5, 5, 50):
+        assert (await cell.call(metadata=metadata, timeout=timeout)).status == "DEADLINE_EXCEEDED"
+        if events_of(cell.served, metadata["id"]):
+            break
+    assert (await cell.call(metadata=metadata | {"verdict": "True"})).status == "OK"
+
+
 @pytest.mark.parametrize("form", ["endless", "stubborn"])
 async def test_a_caller_that_leaves_cancels_a_guard_and_no_handler_runs(cell, served, way, form):
     if (way, form) == ("grpclib", "stubborn"):

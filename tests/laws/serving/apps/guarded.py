@@ -14,6 +14,7 @@ from orbit_lite.services import GrpcHealthService
 
 user = ContextVar("user", default="nobody")
 threads = ThreadPoolExecutor(1)
+lookups = {}
 
 
 def plain(call):
@@ -78,6 +79,16 @@ async def stubborn(call):
         await endless(call)
 
 
+def shared(call):
+    """Return one future for all calls with the same id, as a cache of lookups does. A later call completes it."""
+    lookup = lookups.setdefault(call.metadata["id"], asyncio.get_running_loop().create_future())
+    if "verdict" in call.metadata:
+        lookup.set_result(plain(call))
+    else:
+        asyncio.current_task().add_done_callback(lambda _: record(f"{call.metadata['id']} ended"))
+    return lookup
+
+
 FORMS = {
     "plain": plain,
     "coroutine": coroutine,
@@ -93,6 +104,7 @@ FORMS = {
     "interceptor": asynccontextmanager(async_generator),
     "endless": endless,
     "stubborn": stubborn,
+    "shared": shared,
     "patient": lambda call: asyncio.sleep(0),
     "scope": lambda call: call.asgi_scope is current_call().asgi_scope,
     None: lambda call: None,
