@@ -440,6 +440,8 @@ class ServerCall(Generic[Q, R]):
                 return
         elif self.hold(message):
             return
+        elif message is None and self.is_over:  # a cancelled handler may return without a reply
+            raise self._over()
         else:
             framed = self._frame(message)
         self._served.sort_in()

@@ -69,6 +69,20 @@ async def test_a_bug_is_logged_although_the_caller_has_left(cell):
     await served.until(lambda: "buggy.py" in served.log[before:])
 
 
+async def test_a_cancelled_handler_owes_no_reply(cell):
+    served = cell.served
+    if served.way == "grpclib":
+        pytest.skip("grpclib's server decides what it logs")
+    before, known = len(served.log), len(served.events)
+    timeout = 0.05
+    async with asyncio.timeout(60):
+        while "gave up" not in served.events[known:]:
+            await cell.call(metadata={"bug": "none, but it gives up"}, timeout=timeout)
+            timeout *= 2
+    await check_bug(cell, "crash", "UNKNOWN")  # by then the log has the earlier records
+    assert "NoneType" not in served.log[before:]
+
+
 async def test_a_refusal_is_no_bug(cell):
     if cell.served.way == "grpclib":
         pytest.skip("grpclib's server takes only a GRPCError for a refusal")

@@ -1,6 +1,7 @@
 """A service with the bug that the metadata `bug` names."""
 
 import asyncio
+from contextlib import suppress
 
 from probe import Note, Probe, record
 
@@ -36,6 +37,11 @@ class Buggy(Probe):
                     await asyncio.Event().wait()
                 finally:
                     raise ZeroDivisionError
+            case "none, but it gives up":
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Event().wait()
+                record("gave up")
+                await stream.send_message(None)  # as a generated base class does after a bare `return`
             case "none, but a refusal":
                 raise ConversionError("text", "is missing")
 
