@@ -213,6 +213,19 @@ def test_a_test_can_call_a_handler_without_a_server():
         asyncio.run(in_thread(pytest.fail)("it has begun"))
 
 
+def test_a_handler_that_is_called_but_never_awaited_warns():
+    @in_thread
+    def delete(request):
+        raise AssertionError
+
+    def delete_all():
+        delete(b"")
+        gc.collect()
+
+    with pytest.warns(RuntimeWarning, match="delete' was never awaited"):
+        delete_all()
+
+
 def test_an_async_def_is_refused():
     with pytest.raises(TypeError, match="remove `async`"):
         in_thread(ask)

@@ -54,33 +54,37 @@ class _Invocation(Coroutine[Any, Any, Any], AsyncIterator[Any]):
     So the schema decides which of the two the method gives, even if another decorator hides that it is a generator.
     """
 
-    def __init__(self, *call: Any) -> None:
-        self._call = call
-        self._started: Any = None
+    def __init__(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        self._call = method, args, kwargs
+        self._stream: AsyncGenerator[Any] | None = None
+        # It is made at once, so that Python warns if the method is called like a plain function, and so never runs.
+        self._coroutine: Any = _reply(method, args, kwargs)
+        self._coroutine.__qualname__ = getattr(method, "__qualname__", "in_thread")
 
-    def _as(self, form: Callable[..., Any]) -> Any:
-        if self._started is None:
-            self._started = form(*self._call)
-        return self._started
+    def _as_stream(self) -> AsyncGenerator[Any]:
+        if self._stream is None:
+            self._coroutine.close()
+            self._stream = _replies(*self._call)
+        return self._stream
 
     def __await__(self) -> Generator[Any, None, Any]:
-        steps: Generator[Any, None, Any] = self._as(_reply).__await__()
+        steps: Generator[Any, None, Any] = self._coroutine.__await__()
         return steps
 
     def send(self, value: Any) -> Any:
-        return self._as(_reply).send(value)
+        return self._coroutine.send(value)
 
     def throw(self, *error: Any) -> Any:
-        return self._as(_reply).throw(*error)
+        return self._coroutine.throw(*error)
 
     def close(self) -> None:
-        self._as(_reply).close()
+        self._coroutine.close()
 
     def __anext__(self) -> Any:
-        return anext(self._as(_replies))
+        return anext(self._as_stream())
 
     async def aclose(self) -> None:
-        await self._as(_replies).aclose()
+        await self._as_stream().aclose()
 
 
 async def _reply(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
