@@ -4,8 +4,10 @@ The log's address counts. But a program may have moved a member only in its own 
 majority has moved has no leader that could change the log. So until the member has answered at the log's address, the
 program's address is dialled whenever the member identifies itself there.
 
-A removed process of the same name may still run at the program's address. So while a member's store is not known,
-that address is never dialled for a replacement, and for a learner only if the log has named it before.
+A removed process of the same name may still run at the program's address. So while a member's store is not known:
+
+- a voter that has replaced a member must report that member's removal, which the removed process never does;
+- a learner is dialled there only if it is no replacement, and the log has named that address before.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import KW_ONLY, dataclass
-from functools import partial
 from itertools import count
 from typing import Any
 
@@ -109,12 +108,17 @@ class Peers:
             await self._ask_for_removals()
             if node_id in await self.in_thread(self.store.peers):  # in the thread, where a removal may be waiting
                 return True
-            if self.removals.index_of(node_id):
-                return False
-            return node_id in self.core.configuration.voters or host_and_port(given) == host_and_port(former)
+            if node_id in self.core.configuration.voters:
+                return True
+            return not self.removals.index_of(node_id) and host_and_port(given) == host_and_port(former)
+
+        def check(said: Introduction) -> None:
+            self._check_identity(node_id, said)
+            reported = said.removals.get(str(node_id), 0)
+            if node_id not in self.store.peers() and reported < self.removals.index_of(node_id):
+                raise ClusterMismatch(f"{node_id} may be the removed member of that name")
 
         if address and node_id != self._node_id and isinstance(self.transport, AddressTable):
-            check = partial(self._check_identity, node_id)
             await override_address(
                 self.transport, node_id, address, check=check, is_current=is_current, may_dial=may_dial
             )

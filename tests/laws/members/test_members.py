@@ -98,6 +98,20 @@ async def test_the_laws_hold_if_a_member_that_was_down_finishes_a_replacement(tm
         await check_laws(cluster)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("steps", ["write", "snapshot"])
+async def test_a_majority_that_has_moved_finds_a_replacement_that_it_has_never_met(tmp_path, reserve_port, steps):
+    async with aclosing(Cluster(tmp_path, reserve_port)) as cluster:
+        await cluster.found("abc")
+        await cluster.remove_node(NodeId("b"))
+        await perform(cluster, f"{steps}, add b, write")
+        await cluster.aclose()
+        table = {name: cluster.new_address() for name in cluster.members}
+        for machine in cluster.members.values():
+            machine.table = dict(table)
+        await perform(cluster, "restart b, restart c, lead c, lead b")
+
+
 OPERATIONS = (
     "replace",
     "replace_elsewhere",
