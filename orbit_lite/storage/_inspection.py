@@ -78,7 +78,7 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
         snapshot=stored.snapshot,
         incoming=stored.incoming,
         configuration=latest_configuration(stored.snapshot, stored.entries),
-        peers={node_id: store for node_id, store in state.peers.items() if node_id != REMOVALS},
+        peers={node_id: store for node_id, store in state.peers.items() if node_id.namespace != REMOVALS},
         file_bytes=sizes,
     )
 

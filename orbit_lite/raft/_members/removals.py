@@ -16,9 +16,9 @@ With less, it could vote for a node that lacks committed entries. An empty store
 
 from __future__ import annotations
 
-import json
+import hashlib
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 from orbit_lite.model import NodeId
@@ -26,17 +26,23 @@ from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.ports import LogStore
 from orbit_lite.raft.trust import Introduction, is_news
 
-#: The key in `LogStore.peers` under which the removals are saved, as JSON. So every store can hold them. Releases up to
-#: 0.8.0 take the key for a former member, and drop it.
-REMOVALS = NodeId("removals", "orbit-lite.raft")
+#: The namespace of the ids in `LogStore.peers` under which removals are saved. Each removal has an id of its own, so it
+#: fits wherever a store id fits. Releases up to 0.8.0 take these ids for former members, and drop them.
+REMOVALS = "orbit-removal"
 
 #: Most removals to keep of names that have not been added again.
 _MOST_UNUSED = 16
 
 
-def saved_removals(store: LogStore) -> dict[str, int]:
-    """Return the index of each name's last removal, as far as the store's node knows."""
-    return dict(json.loads(store.peers().get(REMOVALS, "{}")))
+@lru_cache(maxsize=256)
+def _key(node_id: NodeId) -> NodeId:
+    """Return the id under which a name's last removal is saved. It is a hash, since the name may be as long as fits."""
+    return NodeId(hashlib.sha256(str(node_id).encode()).hexdigest()[:16], REMOVALS)
+
+
+def saved_removal(store: LogStore, node_id: NodeId) -> int:
+    """Return the index of a name's last removal, or 0 if the store has none."""
+    return int(store.peers().get(_key(node_id), 0))
 
 
 class Removals:
@@ -57,12 +63,12 @@ class Removals:
 
     def index_of(self, node_id: NodeId) -> int:
         """Return the index of the entry that last removed this name, or 0 if this node knows of none."""
-        return saved_removals(self._store).get(str(node_id), 0)
+        return saved_removal(self._store, node_id)
 
     def of_members(self) -> dict[str, int]:
         """Return the last removal of each name that is a member again. The node reports these to its peers."""
-        members = {str(member.node_id) for member in self._core.configuration.members}
-        return {name: index for name, index in saved_removals(self._store).items() if name in members}
+        members = self._core.configuration.members
+        return {str(member.node_id): index for member in members if (index := self.index_of(member.node_id))}
 
     def is_missed_by(self, said: Introduction) -> bool:
         """Return whether a peer has not learned that this node has replaced an earlier member of its name."""
@@ -80,7 +86,9 @@ class Removals:
         def save() -> None:
             for node_id, index in removed.items():
                 self._save(node_id, index, "")
-            for node_id in self._store.peers().keys() - members - {REMOVALS}:
+            for node_id in self._store.peers().keys() - members:
+                if node_id.namespace == REMOVALS:
+                    continue
                 if self.index_of(node_id) <= commit:  # or else the log has yet to add this replacement
                     self._store.remember_peer(node_id, None)
 
@@ -116,8 +124,11 @@ class Removals:
         is_later_start = remembered is not None and is_news(store, remembered)
         if node_id != self._core.node_id and not is_later_start:
             self._store.remember_peer(node_id, store or None)
-        saved = saved_removals(self._store) | {str(node_id): index}
-        unused = saved.keys() - {str(member.node_id) for member in configuration.members}
-        for name in sorted(unused, key=saved.__getitem__)[:-_MOST_UNUSED]:
-            del saved[name]
-        self._store.remember_peer(REMOVALS, json.dumps(saved, separators=(",", ":"), sort_keys=True))
+        saved = {key: int(text) for key, text in self._store.peers().items() if key.namespace == REMOVALS}
+        saved[_key(node_id)] = index
+        unused = saved.keys() - {_key(member.node_id) for member in configuration.members}
+        outdated = sorted(unused, key=saved.__getitem__)[:-_MOST_UNUSED]
+        if _key(node_id) not in outdated:
+            self._store.remember_peer(_key(node_id), str(index))
+        for key in outdated:
+            self._store.remember_peer(key, None)
