@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -55,6 +56,16 @@ async def test_the_access_log_has_the_id_that_the_caller_sends_or_gets(serve):
         assert served.stop() == 0
     logged = re.findall(rf"access {GREET} OK duration_ms=\S+ request_id=(\S+)", served.log)
     assert sorted(logged) == sorted(["order-7", stream.trailing_metadata["x-request-id"]])
+
+
+def test_the_access_log_has_the_status_of_a_malformed_request(serve):
+    with serve("logged:app") as served:
+        url = f"http://127.0.0.1:{served.http_port}{GREET}"
+        with pytest.raises(urllib.error.HTTPError) as refusal:
+            urllib.request.urlopen(urllib.request.Request(url, b'{"name": 7}', {"content-type": "application/json"}))
+        refusal.value.close()
+        assert served.stop() == 0
+    assert f"access {GREET} INVALID_ARGUMENT" in served.log
 
 
 async def test_the_last_call_is_traced_and_a_probe_is_not(serve):
