@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from functools import lru_cache
 
 from orbit_lite.config import (
@@ -309,10 +309,6 @@ class ServerConfig(Config):
     """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the
     late calls. It never refuses calls of Raft, health checks, transactions or operators."""
 
-    max_threads: int = whole(40, 1, 100_000)
-    """Maximum handlers with `in_thread` that run at once. Further calls of such handlers wait for a thread, until their
-    deadline. A stream keeps its thread until it ends."""
-
     report_load: bool = flag(False)
     """Report calls, errors and CPU time per second to clients, for their `weighted` policy (ORCA, gRFC A51)."""
 
@@ -341,6 +337,21 @@ class ServerConfig(Config):
     """Detailed limits of HTTP/2 connections. The settings above set its max_concurrent_streams, preface_timeout and
     request_budget."""
 
+    max_threads: int = whole(40, 1, 100_000)
+    """Maximum handlers with `in_thread` that run at once. Further calls of such handlers wait for a thread, until their
+    deadline. A stream keeps its thread until it ends."""
+
     def _check_together(self) -> None:
         if self.compression and not HAS_GZIP:
             raise ConfigurationError("compression='gzip': needs the module zlib, which this Python lacks")
+
+
+def _unpickle(config: ServerConfig, values: list[object]) -> None:
+    """Restore the fields by position. An earlier release's pickle lacks the last fields, so add fields at the end."""
+    if len(values) == 21:  # 0.7 had no `max_send_size`
+        values = [values[0], None, *values[1:]]
+    for position, field in enumerate(fields(config)):
+        object.__setattr__(config, field.name, values[position] if position < len(values) else field.default)
+
+
+ServerConfig.__setstate__ = _unpickle  # type: ignore[attr-defined]
