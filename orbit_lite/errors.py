@@ -148,8 +148,7 @@ _KINDS_BY_CODE: dict[str, type[OrbitError]] = {}
 #: The other modules that declare codes, with the beginnings of those. A process may get an error before it needs them.
 _DECLARED_IN = {
     "codec._json.messages": ("ORB-1507",),
-    "codec.declarations": ("ORB-1505", "ORB-1506"),
-    "codec.errors": ("ORB-1503", "ORB-1504"),
+    "codec.errors": ("ORB-1503", "ORB-1504", "ORB-1505", "ORB-1506"),
     "directory.replicated.directory": ("ORB-1307",),
     "directory.replicated.registration": ("ORB-1306",),
     "etcd.errors": ("ORB-1340",),

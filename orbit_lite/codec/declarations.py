@@ -17,10 +17,10 @@ from typing import Any, Final
 
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.codec.errors import DescriptorError
+from orbit_lite.codec.errors import DescriptorError, SymbolNotFound
 from orbit_lite.codec.plan import UNSET, raw_state
 from orbit_lite.codec.wire import MAX_FIELD_NUMBER
-from orbit_lite.errors import Status, quote
+from orbit_lite.errors import quote
 
 __all__ = [
     "DescriptorError",
@@ -60,13 +60,6 @@ _LONGEST_NAME = 1000
 
 #: The most fields in one message. The time to build a dataclass grows with the square of their number.
 _MOST_FIELDS = 4000
-
-
-class SymbolNotFound(DescriptorError):
-    """No file of the pool declares the name. The error's message suggests similar names."""
-
-    code = Status.NOT_FOUND
-    orb_code = "ORB-1506"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,11 +1,11 @@
-"""Errors of encoding and decoding, and the limits for decoding."""
+"""Errors of encoding, decoding and descriptors, and the limits for decoding."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from orbit_lite.config import Config, size, whole
-from orbit_lite.errors import SerializationError
+from orbit_lite.errors import SerializationError, Status
 
 __all__ = ["CodecLimits", "DecodeError", "EncodeError"]
 
@@ -44,6 +44,13 @@ class DescriptorError(SerializationError):
     """A descriptor that contradicts itself, another one, or protobuf's rules."""
 
     orb_code = "ORB-1505"
+
+
+class SymbolNotFound(DescriptorError):
+    """No file of the pool declares the name. The error's message suggests similar names."""
+
+    code = Status.NOT_FOUND
+    orb_code = "ORB-1506"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
