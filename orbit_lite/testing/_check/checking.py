@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import operator
-import re
 import sysconfig
 import traceback
 import warnings
@@ -23,16 +21,12 @@ from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.server.failures import _bug_listener
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
-from orbit_lite.testing._check.history import Call, History, Name, walk
-from orbit_lite.testing._check.requests import Requests, renamed, simpler
-from orbit_lite.testing._check.source import Source
+from orbit_lite.testing._check.calls import Call, Name, Requests, Source, names_in, renamed, script_of, simpler, walk
 
 _NUMBER = "check-services-call"  # the metadata by which a handler's exception finds its call
 _MOST_REPLIES = 50  # a stream may be endless
 _MOST_HANGS = 3  # of one method, since each costs the whole timeout
 _SHRINKING_CALLS = 1000  # for each finding
-#: Methods that give out ids go first, and methods that take them away go last.
-_ORDER = ("/(Create|Add|Put|Open)[^/]*$", "/List[^/]*$", "/(?!Delete|Remove|Close)[^/]*$", "")
 _LIBRARIES = ("<", *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
 
 
@@ -65,8 +59,8 @@ async def check_services(
         raise ConfigurationError(f"examples={examples} must be 0 or more, and timeout={timeout} more than 0")
     app = services if isinstance(services, ServerApp) else ServerApp(list(services))
     app = replace(app, services=list(app.services))
-    owners = {path: service for service in app.services for path in service.__mapping__()}
-    check = _Check(owners, as_metadata(metadata), seconds)
+    owners = {path: type(service) for service in app.services for path in service.__mapping__()}
+    check = _Check(owners, as_metadata(metadata), seconds, seed)
     listening = _bug_listener.set(check.note_bug)
     try:
         async with Server(app) as server:
@@ -75,7 +69,7 @@ async def check_services(
             await server.start("127.0.0.1", 0)
             async with Channel("127.0.0.1", server.port, proxy=False) as check.channel:
                 await check.channel.connect()
-                await check.explore(methods, examples, seed)
+                await check.explore(methods, examples)
     finally:
         _bug_listener.reset(listening)
     findings = list(check.findings())
@@ -87,7 +81,7 @@ async def check_services(
 
 
 def _choose(paths: list[str], skip: Iterable[str]) -> list[str]:
-    """Return the paths that are not skipped, in the order of their calls."""
+    """Return the paths that are not skipped."""
     skipped = {skip} if isinstance(skip, str) else set(skip)
     names = {path: {path, path[1:], *path[1:].split("/")} for path in paths}
     unknown = skipped.difference(*names.values())
@@ -95,44 +89,34 @@ def _choose(paths: list[str], skip: Iterable[str]) -> list[str]:
     if unknown or not chosen:
         problem = f"skip has the unknown name {min(unknown)!r}" if unknown else "no method is left to check"
         raise ConfigurationError(f"{problem}; the methods are {[path[1:] for path in paths]}")
-    return sorted(chosen, key=lambda path: [re.search(verbs, path) is None for verbs in _ORDER])
+    return chosen
 
 
 class _Check:
-    """One run of `check_services`. `services` has the service of each method, by its path."""
+    """One run of `check_services`. `services` has the class of each method, by its path."""
 
     channel: Channel
 
-    def __init__(self, services: Mapping[str, object], metadata: Metadata, timeout: float) -> None:
+    def __init__(self, services: Mapping[str, type], metadata: Metadata, timeout: float, seed: int) -> None:
         self._services = services
         self._metadata = list(metadata.items())
         self._timeout = timeout
-        self._history = History()
+        self._requests = Requests(seed)
+        self._calls: list[Call] = []
         self._timeouts: Counter[Method] = Counter()
         self._shrunk: dict[str, Call] = {}  # by fault
 
-    async def explore(self, methods: list[Method], examples: int, seed: int) -> None:
-        for method, requests in self._plan(methods, examples, Requests(self._history, seed)):
-            if not self._is_given_up(method):
-                call = await self._call(method, requests)
-                if call.fault and call.fault not in self._shrunk:
-                    self._shrunk[call.fault] = await self._shrink(call)
-
-    def _plan(self, methods: list[Method], examples: int, requests: Requests) -> Iterator[tuple[Method, list[Any]]]:
-        for method in reversed(methods):  # readers meet an empty service
-            if method.client_streaming:
-                yield method, []
-            yield method, [requests.empty(method.request_type)]
-        for method in methods * examples:
-            if issubclass(method.request_type, betterproto.Message):
-                yield method, requests.draw(method)
-
-    def _is_given_up(self, method: Method) -> bool:
-        return not method.server_streaming and self._timeouts[method] >= _MOST_HANGS
+    async def explore(self, methods: list[Method], examples: int) -> None:
+        for method, requests in self._requests.draw(methods, examples):
+            call = await self._call(method, requests)
+            if call.fault and call.fault not in self._shrunk:
+                self._shrunk[call.fault] = await self._shrink(call)
 
     async def _call(self, method: Method, requests: list[Any]) -> Call:
-        call = Call(len(self._history.calls), method, requests)
-        self._history.calls.append(call)
+        call = Call(self._services[method.path], method, requests, set(names_in(requests)))
+        if not method.server_streaming and self._timeouts[method] >= _MOST_HANGS:
+            return call  # unsent
+        self._calls.append(call)
         # A quiet subscription is no bug, and must not cost the whole timeout again and again.
         patience = self._timeout / 100 if method.server_streaming and self._timeouts[method] else self._timeout
         end = monotonic() + patience
@@ -149,12 +133,12 @@ class _Check:
             if not method.server_streaming:
                 call.fault = call.fault or f"{method.path[1:]} gives no reply within {self._timeout:g} s"
         if call.status == "OK":
-            self._history.learn(call)
+            self._requests.learn(call)
         return call
 
     async def _exchange(self, call: Call) -> None:
         method = call.method
-        options: Any = {"timeout": 2 * self._timeout, "metadata": [*self._metadata, (_NUMBER, str(call.number))]}
+        options: Any = {"timeout": 2 * self._timeout, "metadata": [*self._metadata, (_NUMBER, str(len(self._calls)))]}
         stream: Any = self.channel.request(method.path, method, method.request_type, method.reply_type, **options)
         async with stream:
             await (stream.send_all(call.requests) if method.client_streaming else stream.send_message(*call.requests))
@@ -172,11 +156,11 @@ class _Check:
         context = current_call()
         if context is None or _NUMBER not in context.metadata:
             return False
-        call = self._history.calls[int(context.metadata[_NUMBER])]
+        call = self._calls[int(context.metadata[_NUMBER]) - 1]
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         place = f"in {call.method.path[1:]}"  # a reply is encoded after its handler has returned
-        own_package = type(self._services[call.method.path]).__module__.partition(".")[0]
+        own_package = call.service.__module__.partition(".")[0]
         for frame, line in traceback.walk_tb(error.__traceback__):
             package = frame.f_globals.get("__name__", "").partition(".")[0]
             is_users = package == own_package or not frame.f_code.co_filename.startswith(_LIBRARIES)
@@ -189,61 +173,46 @@ class _Check:
 
     async def _shrink(self, best: Call) -> Call:
         """Return a call with the same fault, whose script is as short as we can find."""
-        end = len(self._history.calls) + _SHRINKING_CALLS
-        variants = _variants(self._history.script(best))
-        while len(self._history.calls) < end and not self._is_given_up(best.method):
-            script = next(variants, None)
-            if script is None:
-                break
-            call = await self._replay(script, {})
-            fresh = self._history.fresh_names(script)
-            if fresh and not self._is_better(call, best):
-                call = await self._replay(script, fresh)
-            if self._is_better(call, best):
+        end = len(self._calls) + _SHRINKING_CALLS
+        variants = self._variants(best)
+        while len(self._calls) < end and (variant := next(variants, None)):
+            script, names = variant
+            for old in script:
+                call = await self._call(old.method, renamed(old.requests, names))
+                values = {path: value for _, value, path in walk(call.replies)}
+                names |= {name: values[path] for name, path in old.new.items() if path in values}
+            if call.fault == best.fault and self._size(call) < self._size(best):
                 best = call
-                variants = _variants(self._history.script(best))
+                variants = self._variants(best)
         return best
 
-    async def _replay(self, script: list[Call], names: dict[Name, object]) -> Call:
-        """Repeat calls, with other values for `names` and for what the service issues. Return the last new call."""
-        for old in script:
-            new = await self._call(old.method, renamed(old.requests, names))
-            values = {path: value for _, value, path in walk(new.replies)}
-            names = {name: values[path] for name, path in old.issued.items() if path in values} | names
-        return new
+    def _variants(self, call: Call) -> Iterator[tuple[list[Call], dict[Name, object]]]:
+        """Yield each simpler script as it is, and then with unused values for its names, which meet no old state."""
+        for script in filter(None, simpler(script_of(call, self._calls))):
+            yield script, {}
+            serial = len(self._calls)
+            suffix = {str: str(serial), bytes: b"%d" % serial, int: serial}
+            yield script, {(word, value): value + suffix[type(value)] for step in script for word, value in step.sent}
 
-    def _is_better(self, call: Call, best: Call) -> bool:
-        scripts = map(self._history.script, (call, best))
-        sizes = ((len(script), sum(len(repr(step.requests)) for step in script)) for script in scripts)
-        return call.fault == best.fault and operator.lt(*sizes)
+    def _size(self, call: Call) -> tuple[int, int]:
+        script = script_of(call, self._calls)
+        return len(script), sum(len(repr(step.requests)) for step in script)
 
     def findings(self) -> Iterator[str]:
-        first_calls = {call.fault: call for call in reversed(self._history.calls) if call.fault}
+        first_calls = {call.fault: call for call in reversed(self._calls) if call.fault}
         for fault, call in sorted((first_calls | self._shrunk).items()):
             options = ", metadata=metadata" if self._metadata else ""
             options += f", timeout={self._timeout:g}" if self._timeouts[call.method] else ""
-            source = Source(self._history.full_script(call), self._services, options)
-            yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *source.lines])
+            script = script_of(call, self._calls)
+            earlier = [old for old in self._calls[: self._calls.index(first_calls[fault])] if old.status == "OK"]
+            if len(script) == 1 and any((old.method, old.requests) == (call.method, call.requests) for old in earlier):
+                script = [*earlier, call]  # the fault depends on a state to which no name leads
+            yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *Source(script, options).lines])
 
     def gaps(self, methods: list[Method]) -> Iterator[str]:
         for method in methods:
-            statuses = {call.status for call in self._history.calls if call.method == method}
+            statuses = {call.status for call in self._calls if call.method == method}
             if "OK" not in statuses:
                 yield f"{method.path[1:]} never answered OK: {', '.join(sorted(statuses))}"
             if not issubclass(method.request_type, betterproto.Message):
                 yield f"{method.path[1:]} got only empty requests: their class is not betterproto's"
-
-
-def _variants(script: list[Call]) -> Iterator[list[Call]]:
-    """Yield simpler scripts: first a simpler last call alone, then fewer calls, then simpler calls."""
-    *earlier, last = script
-    yield from ([call] for call in _simpler_calls(last))
-    for length in sorted({len(earlier) - 1, len(earlier) // 2, 1} - {-1, 0}, reverse=True):
-        for end in range(len(earlier), length - 1, -length):
-            yield script[: end - length] + script[end:]
-    for at in [*reversed(range(len(earlier))), len(earlier)] if earlier else ():
-        yield from ([*script[:at], call, *script[at + 1 :]] for call in _simpler_calls(script[at]))
-
-
-def _simpler_calls(call: Call) -> Iterator[Call]:
-    return (replace(call, requests=less) for less in simpler(call.requests) if less or call.method.client_streaming)

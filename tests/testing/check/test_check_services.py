@@ -40,6 +40,7 @@ FAULTS = {
     "Duplicate": ("LookupError", 2),
     "PoisonedList": ("UnicodeEncodeError", None),
 }
+SLOW = [pytest.mark.slow, pytest.mark.same_everywhere]
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +77,7 @@ async def error_of_pasted(code, service):
 @pytest.mark.parametrize(
     ("fault", "number"),
     [
-        pytest.param(fault, number, marks=() if (fault, number) == ("StoredZero", 0) else pytest.mark.slow)
+        pytest.param(fault, number, marks=() if (fault, number) == ("StoredZero", 0) else SLOW)
         for fault, number in itertools.product(FAULTS, range(5))
     ],
 )
