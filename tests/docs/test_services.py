@@ -1,0 +1,76 @@
+"""`check_services` finds nothing in the services that the manual shows."""
+
+import inspect
+import re
+import shlex
+
+import pytest
+
+from orbit_lite.cli.main import main
+from orbit_lite.rpc import ServerApp
+from orbit_lite.testing import check_services
+from tests.docs.test_pages import _BLOCK, NEEDS, PAGES, ROOT
+
+pytest.importorskip("grpc_tools")
+
+# Many examples implement only one method of their service.
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:check_services has not tested everything")]
+
+SERVICE = re.compile(r"^class (\w+)\((?!Declarative)\w+Base\)", re.MULTILINE)
+STARTS = re.compile(r"^( *)(asyncio\.run|app\.mount|start_http_server|MultiProcessCollector)\(.*", re.MULTILINE)
+FRACTAL = ROOT / "docs/examples/fractal"
+
+
+def programs_with_services():
+    for page in PAGES:
+        for language, file, code in _BLOCK.findall(page.read_text(encoding="utf-8")):
+            service = SERVICE.search(code)
+            if language == "python" and service and file != "test_polls.py":  # that file shows a finding
+                yield pytest.param(page, code, id=f"{page.stem}-{file or service[1]}")
+
+
+def generate_imported_packages(reader, page, code):
+    """Run the page's commands for the packages that a program imports."""
+    text = page.read_text(encoding="utf-8")
+    if "<!-- hello_proto is generated -->" in text:
+        text += (ROOT / "docs/grpc/first-service.md").read_text(encoding="utf-8")
+    for language, file, content in _BLOCK.findall(text):
+        if language == "proto":
+            reader.save(file, content)
+    for command, package in re.findall(r"^(?:\$ )?orbit-lite (generate .*-o (\w+) .*)", text, re.MULTILINE):
+        if package in code:
+            assert not main(shlex.split(command))
+
+
+def load(code):
+    """Return the names of a program, without starting its servers."""
+    for mark, library in NEEDS.items():
+        if mark in code:
+            pytest.importorskip(library)
+    names = {"__name__": "page"}
+    exec(STARTS.sub(r"\1pass", code), names)  # noqa: S102
+    return names
+
+
+@pytest.mark.parametrize(("page", "code"), list(programs_with_services()))
+async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, page, code):
+    monkeypatch.setenv("TOKEN", "sesame")
+    monkeypatch.setenv("DATABASE_URL", "sqlite:///visits.db")
+    generate_imported_packages(reader, page, code)
+    names = load(code)
+    app = names.get("app")
+    # The clock's endless stream uses up its timeout.
+    options = {"metadata": {"authorization": "Bearer sesame"}, "timeout": 2 if "Clock" in names else 60}
+    if inspect.isasyncgenfunction(app):
+        async for opened in app():
+            await check_services(opened, **options)
+    else:
+        await check_services(app if isinstance(app, ServerApp) else [names[SERVICE.search(code)[1]]()], **options)
+
+
+@pytest.mark.usefixtures("reader")
+async def test_the_service_of_the_fractal_has_no_finding():
+    assert not main(["generate", "-I", str(FRACTAL), "-o", "fractal_proto", "fractal.proto"])
+    names = load((FRACTAL / "server.py").read_text(encoding="utf-8"))
+    names.update(WIDTH=4, HEIGHT=8)  # a whole picture takes seconds
+    await check_services([names["Fractal"]()], timeout=60)
