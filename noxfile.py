@@ -489,13 +489,25 @@ def docs(session: nox.Session) -> None:
 @nox.session
 def interop(session: nox.Session) -> None:
     """Run the tests with other implementations: gRPC in five languages, browsers, and connectrpc/conformance."""
-    session.install(".[testing,generate]", *groups("test", "peers"))
+    session.install(".[testing,generate]", *groups("test", "peers"), "pip")
     install_from_npm(session, "js", "grpc-js")
     install_from_npm(session, "web", "web-peers")
+    download_for_pyodide(session)
     for program, peer in TOOLCHAINS.items():
         if shutil.which(program) is None:
             session.warn(f"{program} is not installed: no {peer}")
     session.run("pytest", "-m", "interop or toolchain", *session.posargs)
+
+
+def download_for_pyodide(session: nox.Session) -> None:
+    """Download micropip and what the network layer's wheel requires, for tests/interop/web to serve on loopback."""
+    folder = ROOT / ".cache/web-peers/wheels"
+    shutil.rmtree(folder, ignore_errors=True)
+    session.run("python", "scripts/network_wheel.py", folder)
+    (wheel,) = folder.iterdir()
+    pure = ("--only-binary=:all:", "--platform=any", "--python-version=3.14")
+    session.run("python", "-m", "pip", "download", "--quiet", *pure, "--dest", folder, "micropip==0.11.1", wheel)
+    wheel.unlink()  # the tests build their own, which cannot be stale
 
 
 def install_from_npm(session: nox.Session, folder: str, peer: str) -> None:

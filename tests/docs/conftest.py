@@ -310,7 +310,7 @@ def _pip(words: Sequence[str]) -> list[str]:
     assert set(groups) <= project["dependency-groups"].keys()
     for word in words[2:]:
         if word.startswith("$(python "):  # `nox -s network_wheel` builds and installs that wheel
-            assert (ROOT / word.split()[1]).is_file()
+            assert (ROOT / word.split()[1].removeprefix("orbit-lite/")).is_file()
         elif not word.startswith("-") and word not in groups:
             path, _, extras = word.rstrip("]").partition("[")
             is_ours = path == "." or path.endswith("/orbit-lite")
@@ -319,7 +319,8 @@ def _pip(words: Sequence[str]) -> list[str]:
                 not is_ours
                 or set(filter(None, extras.split(","))) <= project["project"]["optional-dependencies"].keys()
             )
-    return ["true"]
+    folders = [word.removeprefix("--dest=") for word in words if word.startswith("--dest=")]
+    return ["mkdir", "-p", *folders] if folders else ["true"]
 
 
 def _npm(words: Sequence[str]) -> list[str]:

@@ -66,9 +66,8 @@ function google(format, { url, method, action, text, timeout, cancels }) {
 }
 
 async function startPython() {
-  const { loadPyodide } = await import(`${location.origin}/node_modules/pyodide/pyodide.mjs`);
-  const [pyodide, packages, caller] = await Promise.all([loadPyodide(), fetch("packages.zip"), fetch("caller.py")]);
-  pyodide.unpackArchive(await packages.arrayBuffer(), "zip");
+  const { start } = await import(`${location.origin}/start_python.js`);
+  const [pyodide, caller] = await Promise.all([start(), fetch("caller.py")]);
   pyodide.runPython(await caller.text());
   return pyodide;
 }

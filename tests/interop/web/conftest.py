@@ -1,5 +1,6 @@
 """Real peers for calls over plain HTTP: Chromium with the packages of package.json, and web servers."""
 
+import json
 import os
 import shutil
 import socket
@@ -33,6 +34,14 @@ def node_modules():
     return modules
 
 
+@pytest.fixture(scope="session")
+def wheels():
+    folder = ROOT / ".cache/web-peers/wheels"
+    if not folder.is_dir():
+        pytest.skip("the wheels for Pyodide are missing: `nox -s interop` brings them by pip")
+    return folder
+
+
 @pytest.fixture(scope="module")
 def browser():
     if CHROMIUM is None:
@@ -62,11 +71,25 @@ def run_python(folder, *arguments):
     subprocess.run([sys.executable, *arguments], cwd=folder, check=True)
 
 
-def generate_and_pack(folder, proto, archive):
-    """Generate the classes of a .proto file, and pack them with the network layer for Pyodide."""
-    package = f"{proto.stem}_proto"
-    run_python(folder, "-m", "orbit_lite", "generate", "-I", proto.parent, "-o", package, proto)
-    run_python(folder, EXAMPLE / "pack.py", archive, package)
+def generate(folder, proto):
+    run_python(folder, "-m", "orbit_lite", "generate", "-I", proto.parent, "-o", f"{proto.stem}_proto", proto)
+
+
+def prepare_pyodide(folder, wheels):
+    """Write what start_python.js loads: the network layer's wheel, an index of `wheels`, and the probe's classes."""
+    shutil.copy(HERE / "start_python.js", folder)
+    generate(folder, HERE / "probe.proto")
+    shutil.make_archive(folder / "packages", "zip", folder, "probe_proto")
+    run_python(folder, ROOT / "scripts/network_wheel.py", ".")
+    paths = {"orbit-lite": next(folder.glob("*.whl")).name}
+    for wheel in wheels.iterdir():
+        project = wheel.name.partition("-")[0].replace("_", "-")
+        paths[project] = f"index/{project}/{wheel.name}"
+        page = folder / "index" / project / "index.html"
+        page.parent.mkdir(parents=True)
+        page.write_text(f'<a href="/{paths[project]}">{wheel.name}</a>', encoding="utf-8")
+        shutil.copy(wheel, page.parent)
+    (folder / "wheels.json").write_text(json.dumps(paths), encoding="utf-8")
 
 
 @contextmanager

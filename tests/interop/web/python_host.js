@@ -5,9 +5,8 @@ let pyodide;
 export async function run({ entry, code, target, hasJspi }) {
   if (!pyodide) {
     if (!hasJspi) delete WebAssembly.Suspending, delete WebAssembly.promising;
-    const { loadPyodide } = await import("./node_modules/pyodide/pyodide.mjs");
-    pyodide = await loadPyodide({ env: { TARGET: target } });
-    pyodide.unpackArchive(await (await fetch("packages.zip")).arrayBuffer(), "zip");
+    const { start } = await import("./start_python.js");
+    pyodide = await start({ env: { TARGET: target } });
     pyodide.runPython("from blocking_caller import *");
   }
   const errors = [];

@@ -9,7 +9,7 @@ from zipfile import ZipFile
 import pytest
 from google import protobuf
 
-from tests.interop.web.conftest import HERE, generate_and_pack, run_python
+from tests.interop.web.conftest import HERE, prepare_pyodide, run_python
 
 CHECKS = re.findall(r"def (check_\w+)", (HERE / "blocking_caller.py").read_text(encoding="utf-8"))
 
@@ -17,13 +17,13 @@ each_place = pytest.mark.parametrize("place", ["run", "runInWorker"], ids=["page
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory, node_modules):
+def folder(tmp_path_factory, node_modules, wheels):
     """Build the page, with the stub from grpcio's generator, and with protobuf in pure Python."""
     folder = tmp_path_factory.mktemp("page")
     for name in ("application.py", "blocking_caller.py", "python_host.js"):
         shutil.copy(HERE / name, folder)
     (folder / "node_modules").symlink_to(node_modules)
-    generate_and_pack(folder, HERE / "probe.proto", "packages.zip")
+    prepare_pyodide(folder, wheels)
     run_python(folder, "-m", "grpc_tools.protoc", "-I", HERE, "--python_out=.", "--grpc_python_out=.", "probe.proto")
     library = Path(protobuf.__file__).parent
     with ZipFile(folder / "packages.zip", "a", strict_timestamps=False) as archive:

@@ -1,35 +1,21 @@
 """The guide "Browsers, curl and HTTP/1.1" and its example, with the steps that tests/docs leaves out."""
 
 import json
-import re
-import runpy
-import shlex
-import shutil
-from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement
 
 from tests.docs.conftest import STAND_INS, reader  # noqa: F401  (a fixture)
 from tests.docs.test_pages import follow
-from tests.interop.web.conftest import EXAMPLE, HERE, ROOT, generate_and_pack, serving
+from tests.interop.web.conftest import EXAMPLE, HERE, ROOT, generate, run_python, serving
 
 httpx = pytest.importorskip("httpx")
 
-HOSTS = ROOT / "docs/grpc/hosts.md"
 TEA = {"name": "tea", "cents": 450}
 
 
 def pip(words):
-    """Take the packages for Pyodide from this environment. They must be those that the page on hosts lists."""
-    if "--target" in words:
-        packing = runpy.run_path(EXAMPLE / "pack.py")
-        listed = shlex.split(re.search(r"pip install --no-deps \. (.*)", HOSTS.read_text(encoding="utf-8"))[1])
-        assert words[words.index("./orbit-lite") + 1 :] == listed
-        assert [Requirement(text).name for text in listed] == packing["DEPENDENCIES"]
-        packing["pack"](Path("installed.zip"), [])
-        shutil.unpack_archive("installed.zip", words[words.index("--target") + 1])
-    return ["true"]
+    """Download as the page says, but install nothing."""
+    return words if words[1] == "download" else ["true"]
 
 
 def npm(words):
@@ -44,9 +30,12 @@ def get_tea(port, **headers):
 
 
 def test_the_guide_leads_from_a_proto_file_to_calls_from_chromium(
-    request, monkeypatch, tmp_path, browser, node_modules
+    request, monkeypatch, tmp_path, *, browser, node_modules, wheels
 ):
     (tmp_path / "node_modules").symlink_to(node_modules)
+    (tmp_path / "orbit-lite").symlink_to(ROOT)
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", wheels.as_uri())
     monkeypatch.setenv("npm_config_offline", "true")
     monkeypatch.setitem(STAND_INS, "pip", pip)
     monkeypatch.setitem(STAND_INS, "npm", npm)
@@ -66,7 +55,8 @@ def test_the_guide_leads_from_a_proto_file_to_calls_from_chromium(
 
 def test_the_example_paints_a_stream_and_cancels_it_on_a_click(tmp_path, browser, node_modules):
     (tmp_path / "node_modules").symlink_to(node_modules)
-    generate_and_pack(tmp_path, EXAMPLE / "fractal.proto", "packed/packages.zip")
+    generate(tmp_path, EXAMPLE / "fractal.proto")
+    run_python(tmp_path, EXAMPLE / "pack.py", "packed/packages.zip", "fractal_proto")
     statuses = "[...document.querySelectorAll('#calls b')].map(status => status.className)"
     last_row = "document.querySelector('canvas').getContext('2d').getImageData(0, 479, 720, 1).data"
     browser.problems.clear()

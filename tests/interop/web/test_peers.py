@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.rpc import Status
 from tests.interop.test_nginx import NGINX, running_nginx
-from tests.interop.web.conftest import HERE, generate_and_pack, run_python, serving
+from tests.interop.web.conftest import HERE, prepare_pyodide, run_python, serving
 
 IN_BROWSER = ["connect-json", "connect-binary", "connect-grpc-web", "google-text", "google-binary", "pyodide"]
 CLIENTS = [*IN_BROWSER, "cpython"]
@@ -25,14 +25,14 @@ each_streaming_client = pytest.mark.parametrize("client", [name for name in CLIE
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory, node_modules):
+def folder(tmp_path_factory, node_modules, wheels):
     """Build the page, and the classes for both languages."""
     folder = tmp_path_factory.mktemp("page")
     for name in ("application.py", "caller.py", "callers.js"):
         shutil.copy(HERE / name, folder)
     (folder / "node_modules").symlink_to(node_modules)
     (folder / "index.html").write_text('<!doctype html><script src="bundle.js"></script>', encoding="utf-8")
-    generate_and_pack(folder, HERE / "probe.proto", "packages.zip")
+    prepare_pyodide(folder, wheels)
     plugin = "--plugin=node_modules/.bin/protoc-gen-es"
     run_python(folder, "-m", "grpc_tools.protoc", plugin, "-I", HERE, "--es_out=.", "probe.proto")
     bundle = [node_modules / ".bin/esbuild", "callers.js", "--bundle", "--outfile=bundle.js"]
@@ -165,6 +165,15 @@ def test_each_kind_of_channel_makes_concurrent_calls_in_pyodide(in_pyodide, clie
         result = [reply.text for reply in replies]
     """)
     assert texts == [str(number) * 2000 for number in range(20)]
+
+
+def test_pyodide_runs_the_small_wheel_with_the_dependencies_that_pip_has_chosen(in_pyodide, wheels):
+    installed = in_pyodide("""
+        from importlib.metadata import distributions
+        result = {package.name.replace("-", "_"): package.version for package in distributions()}
+    """)
+    assert installed.pop("orbit_lite").endswith("+network")
+    assert installed == dict(wheel.name.split("-")[:2] for wheel in wheels.iterdir())
 
 
 def test_a_slow_reader_in_pyodide_gets_all_of_a_large_stream(in_pyodide):
