@@ -7,7 +7,7 @@ import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from functools import cache, wraps
 from types import CoroutineType
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.rpc_config import ServerConfig
@@ -58,7 +58,7 @@ class _Invocation(Coroutine[Any, Any, Any], AsyncIterator[Any]):
         self._call = method, args, kwargs
         self._stream: AsyncGenerator[Any] | None = None
         # It is made at once, so that Python warns if the method is called like a plain function, and so never runs.
-        self._coroutine: Any = _reply(method, args, kwargs)
+        self._coroutine = cast(Any, _reply(method, args, kwargs))
         self._coroutine.__qualname__ = getattr(method, "__qualname__", "in_thread")
 
     def _as_stream(self) -> AsyncGenerator[Any]:
