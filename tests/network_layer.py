@@ -19,8 +19,9 @@ def _reason_to_skip(call):
         error = error.__cause__  # pytest wraps the error of a file's import
     if error is None:
         return None
-    modules = {frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)}
-    return None if any(name.startswith("orbit_lite.") for name in modules - _LOADERS) else "needs the full install"
+    modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+    importer = next(name for name in reversed(modules) if name not in _LOADERS and "importlib" not in name)
+    return None if importer.startswith("orbit_lite.") else "needs the full install"
 
 
 def _skip_if_needed(report, node, call):
