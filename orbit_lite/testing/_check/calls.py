@@ -240,10 +240,10 @@ class Source:
                     if method.server_streaming:
                         return [f"call = {start}", f"{variable} = {replies}"]
                     return [f"{variable} = await {start}"]
-        kind = f"{self._class(Cardinality)}.{Cardinality((method.client_streaming, method.server_streaming)).name}"
-        types = f"{self._class(method.request_type)}, {self._class(method.reply_type)}"
+        kind = "_".join("STREAM" if many else "UNARY" for many in (method.client_streaming, method.server_streaming))
+        rest = f"{self._class(method.request_type)}, {self._class(method.reply_type)}{options}"
         return [
-            f"async with channel.request({method.path!r}, {kind}, {types}{options}) as call:",
+            f"async with channel.request({method.path!r}, {self._class(Cardinality)}.{kind}, {rest}) as call:",
             f"    await call.{'send_all' if method.client_streaming else 'send_message'}({request})",
             f"    {variable} = {replies if method.server_streaming else 'await call.recv_message()'}",
         ]
