@@ -8,6 +8,7 @@ pace    delays jobs that compute, so that the event loop gets the GIL
 
 from orbit_lite._actors.threads.job import Job, Lane, NotBegun, StepJobs, current_job, current_step, still_waiting
 from orbit_lite._actors.threads.pool import Threads
+from orbit_lite.background import has_working_threads
 
 __all__ = [
     "Job",
@@ -17,5 +18,6 @@ __all__ = [
     "Threads",
     "current_job",
     "current_step",
+    "has_working_threads",
     "still_waiting",
 ]
