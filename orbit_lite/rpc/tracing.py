@@ -14,7 +14,7 @@ from typing import Any
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import InterceptedCall, Interceptor
-from orbit_lite.rpc.method import Method, is_health
+from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.headers import RequestHead
 from orbit_lite.rpc.wire.metadata import Metadata
 from orbit_lite.telemetry.tracing import Moment, Tracing, fail, span
@@ -109,10 +109,10 @@ class CallTracing(Tracing):
     # ------------------------------------------------------------ servers
 
     def serves(self, head: RequestHead) -> bool:
-        """Return whether a new request needs a span. A probe of health starts no trace."""
+        """Return whether a new request needs a span."""
         if head.traceparent or not self.ratio:
             return bool(head.traceparent)
-        return self.begins() and self._decided_by not in head.metadata and not is_health(head.path)
+        return self.begins() and self._decided_by not in head.metadata
 
     async def serve(self, call: Any, head: RequestHead, handle: Callable[[], Awaitable[None]]) -> None:
         """Run the handler of a ServerCall in a span, which continues the caller's trace."""

@@ -28,7 +28,7 @@ class ServerApp:
         config: the server's limits and timeouts.
         guard: checks each call before its handler runs, and refuses it by raising an error or returning False.
         interceptors: run around every handler. The first is the outermost.
-        tracing: makes a span for each call.
+        tracing: makes a span for each call. A health check starts no trace.
     """
 
     services: Sequence[Servable]
