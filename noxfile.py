@@ -648,4 +648,4 @@ def package(session: nox.Session) -> None:
         *("--console-script=orbit-lite", "--venv=prepend", "--interpreter-constraint=>=3.11"),
         *("--python-shebang=/usr/bin/env python3", "--output-file=dist/orbit-lite.pyz"),
     )
-    session.run("pytest", "tests/release/test_zipapp.py", env={"ORBIT_ZIPAPP": str(ROOT / "dist" / "orbit-lite.pyz")})
+    session.run("pytest", "tests/scripts/test_zipapp.py", env={"ORBIT_ZIPAPP": str(ROOT / "dist" / "orbit-lite.pyz")})
