@@ -95,7 +95,8 @@ async def test_a_refused_dial_is_a_refusal_whatever_its_number(is_imitated, monk
 
 @pytest.mark.parametrize(("first", "second"), [("0.0.0.0", "127.0.0.1"), ("127.0.0.1", "0.0.0.0")])  # noqa: S104
 def test_a_node_takes_no_connections_from_a_server_on_an_overlapping_address(first, second, monkeypatch):
-    monkeypatch.setattr(sockets, "sys", SimpleNamespace(platform="darwin"))
+    if sockets.sys.platform == "linux":  # the other systems make the check themselves
+        monkeypatch.setattr(sockets, "sys", SimpleNamespace(platform="darwin"))
     with listen(first, 0) as other:
         port = other.getsockname()[1]
         with pytest.raises(OSError, match=str(errno.EADDRINUSE)):
