@@ -54,6 +54,10 @@ from surface import programs_of
 from tests import needs
 
 ROOT = Path(__file__).parents[2]
+#: A program that imports a package which its page generates, or a module that imports such a package.
+_NEEDS_GENERATED = re.compile(
+    "(clock|feed|hello|polls|shop|users|visits)_proto|from service import Shop|from (guest_book|logged) import"
+)
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 #: The blocks from the pages of each release.
 RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
@@ -236,8 +240,7 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
         if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
             blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
         for number, (language, name, code) in enumerate(blocks):
-            needs_generated = re.search("(hello|shop|feed|users|visits)_proto|from service import Shop", code)
-            if language == "python" and not needs_generated:
+            if language == "python" and not _NEEDS_GENERATED.search(code):
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
