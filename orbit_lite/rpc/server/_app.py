@@ -13,6 +13,7 @@ from orbit_lite.rpc.method import is_health
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.routes import Guard, Servable
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.rpc.wire.headers import RequestHead
 
 __all__ = ["ServerApp"]
 
@@ -48,7 +49,7 @@ def server_arguments(app: ServerApp, **given: Any) -> list[Any]:
         "config": app.config,
         "guard": None if app.guard is None else _except_health(app.guard, None),
         "interceptors": [_except_health(interceptor, nullcontext()) for interceptor in app.interceptors] or None,
-        "tracing": app.tracing,
+        "tracing": None if app.tracing is None else _TracingExceptHealth(app.tracing),
     }
     for name, value in own.items():
         if value is None:
@@ -62,3 +63,14 @@ def server_arguments(app: ServerApp, **given: Any) -> list[Any]:
 def _except_health(function: Callable[[Any], Any], instead: object) -> Callable[[Any], Any]:
     """Wrap a guard or an interceptor, so that it sees no health check. For these, the wrapper returns `instead`."""
     return lambda call: instead if is_health(call.method.path) else function(call)
+
+
+class _TracingExceptHealth:
+    """What a server uses of a `CallTracing`. A health check continues its caller's trace, but starts no trace."""
+
+    def __init__(self, tracing: CallTracing) -> None:
+        self._tracing = tracing
+        self.serve = tracing.serve
+
+    def serves(self, head: RequestHead) -> bool:
+        return self._tracing.serves(head) and (bool(head.traceparent) or not is_health(head.path))

@@ -145,7 +145,6 @@ class Server:
         status_details_codec: StatusDetailsCodecBase | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
-        self._serves_app = isinstance(handlers, ServerApp)
         if isinstance(handlers, ServerApp):
             config, guard, interceptors, tracing = server_arguments(
                 handlers, config=config, guard=guard, interceptors=interceptors, tracing=tracing
@@ -447,7 +446,7 @@ class Server:
         if served is None:
             served = route.served = self._prepare(route.method)
         call = self._make_call(stream, served, head, self._cancel_call)
-        if self._tracing is not None and self._tracing.serves(head) and not self._is_untraced_probe(head):
+        if self._tracing is not None and self._tracing.serves(head):
             work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
         else:
             work = self._serve(call, route, stream)
@@ -461,10 +460,6 @@ class Server:
             if self._expiry is None:
                 self._expiry = Expiry(stream.loop, self._calls.values)
             self._expiry.add(call, deadline.at)
-
-    def _is_untraced_probe(self, head: RequestHead) -> bool:
-        """Return whether a request is a health check outside any trace, for which a `ServerApp` starts no trace."""
-        return self._serves_app and not head.traceparent and is_health(head.path)
 
     def _prepare(self, method: Method) -> ServedMethod:
         served = ServedMethod(
