@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -43,7 +44,8 @@ def _collect_dropped_coroutines():
     logging.disable()  # a captured traceback would keep them beyond the filter of their warning
     yield
     logging.disable(logging.NOTSET)
-    gc.collect()
+    for _ in range(5 if sys.implementation.name == "pypy" else 1):  # PyPy finalizes a chain of objects in steps
+        gc.collect()
 
 
 async def assert_refused(port):
