@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import contextmanager, nullcontext
+from math import inf
 
 import orbit_lite.grpcio as grpc
 from orbit_lite.errors import ConfigurationError, OrbitError
@@ -15,17 +16,29 @@ PRECISION = 0.01
 
 
 @contextmanager
-def busy_loop(cell):
-    """Block the running loop once in each turn. Yield a list of the times at which those turns begin."""
+def busy_loop(cell, timeout=inf):
+    """Block the running loop once in each turn. Yield a list that says for each turn whether it began too late.
+
+    The turn that nears the deadline lasts until every timer for that deadline is due. The turns after it are late.
+    The clock at a turn's callback cannot tell that, because an earlier callback of the same turn may have taken long.
+
+    Args:
+        timeout: seconds from the first turn to the deadline.
+    """
     loop = asyncio.get_running_loop()
     turns = []
 
-    def turn():
+    def turn(deadline=None, is_late=False):
         nonlocal handle
+        deadline = deadline or time.monotonic() + timeout
         if not cell.client.has_own_loop:
-            turns.append(time.monotonic())
+            turns.append(is_late)
         cell.block()
-        handle = loop.call_soon(turn)
+        left = deadline - time.monotonic()
+        is_due = left < PRECISION
+        if is_due:
+            time.sleep(max(0, left + PRECISION))
+        handle = loop.call_soon(turn, deadline, is_due)
 
     handle = loop.call_soon(turn)
     try:
@@ -64,11 +77,10 @@ async def status_of(call):
 
 def ends_within_three_turns_of_its_deadline(cell, situation, *, timeout_in_turns, size=1, is_frozen=False):
     async def finish(call, timeout):
-        with cell.server.frozen() if is_frozen else nullcontext(), busy_loop(cell) as turns:
+        with cell.server.frozen() if is_frozen else nullcontext(), busy_loop(cell, timeout) as turns:
             status = await status_of(call)
         assert status == "DEADLINE_EXCEEDED", status
-        late = [began for began in turns if began > turns[0] + timeout + PRECISION]
-        assert len(late) <= 3, f"the call ended {len(late)} turns after its deadline"
+        assert sum(turns) <= 3, f"the call ended {sum(turns)} turns after its deadline"
 
     def probe():
         timeout = timeout_in_turns * cell.turn
