@@ -250,5 +250,16 @@ def test_the_package_loads_without_hypothesis_and_the_strategies_say_what_to_ins
     assert done.stdout.strip() == 'orbit_lite.testing.strategies needs Hypothesis: pip install "orbit-lite[testing]"'
 
 
+def test_all_names_of_the_package_load_without_hypothesis_and_a_check_says_what_to_install() -> None:
+    program = (
+        "import asyncio, sys; sys.modules['hypothesis'] = None\n"
+        "from orbit_lite.testing import *\n"
+        "try:\n    asyncio.run(check_services([]))\n"
+        "except ModuleNotFoundError as error:\n    print(error)"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout.strip() == 'drawing messages needs Hypothesis: pip install "orbit-lite[testing]"'
+
+
 def test_string_keys_reach_any_script() -> None:
     assert_draws(orbit.keys(), lambda key: isinstance(key, StringKey) and not key.key.isascii())

@@ -19,7 +19,6 @@ from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, field_states, 
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.converters.presence import build
 from orbit_lite.rpc.method import Cardinality, Method
-from orbit_lite.testing._protos import Sampler
 
 _EDGES: dict[type, list[Any]] = {
     int: [0, -1, -1, 2**31 - 1, 2**31 - 1, -(2**31), 2**32 - 1, 2**63 - 1, 2**64 - 1],
@@ -93,6 +92,8 @@ class Requests:
     """Draws the requests of a check."""
 
     def __init__(self, seed: int) -> None:
+        from orbit_lite.testing._protos import Sampler  # noqa: PLC0415 - only a running check may need Hypothesis
+
         self._random = Random(seed)
         self._sampler = Sampler(self._random, _EDGES[str][:-1])
         self._values: defaultdict[object, list[Any]] = defaultdict(list)  # by word, or by the class of a message
