@@ -68,7 +68,7 @@ async def invoke(self: InvocationStream, request: InvocationRequest, attempts: i
 
     This form returns the decoded result, whereas the current form returns JSON text.
     """
-    warn("InvocationStream.invoke without a timeout", "pass timeout=, and read the text by actors.parse_result")
+    warn("InvocationStream.invoke without a timeout", "pass timeout=, and read the text by json.loads")
     return await _value(self, request, attempts, config(self).request_timeout)
 
 
