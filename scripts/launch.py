@@ -124,8 +124,8 @@ def main() -> None:
     elif name == "test":
         test(arguments)
     elif name == "example":
-        package = ".[generate]" if arguments == ["fractal"] else "."
-        prepare(ROOT / ".venv-example", ["--editable", package, *EXAMPLE_LIBRARIES])
+        packages = [".[generate]", "pip"] if arguments == ["fractal"] else ["."]
+        prepare(ROOT / ".venv-example", ["--editable", *packages, *EXAMPLE_LIBRARIES])
     else:
         sys.exit(__doc__)
 

@@ -1,6 +1,8 @@
 """The guide "Browsers, curl and HTTP/1.1" and its example, with the steps that tests/docs leaves out."""
 
 import json
+import os
+import shutil
 
 import pytest
 
@@ -53,10 +55,13 @@ def test_the_guide_leads_from_a_proto_file_to_calls_from_chromium(
         assert get_tea(port, authorization="Bearer secret") == TEA
 
 
-def test_the_example_paints_a_stream_and_cancels_it_on_a_click(tmp_path, browser, node_modules):
+def test_the_example_paints_a_stream_and_cancels_it_on_a_click(tmp_path, browser, node_modules, wheels):
     (tmp_path / "node_modules").symlink_to(node_modules)
     generate(tmp_path, EXAMPLE / "fractal.proto")
-    run_python(tmp_path, EXAMPLE / "pack.py", "packed/packages.zip", "fractal_proto")
+    served = shutil.copytree(wheels, tmp_path / "packed/wheels", ignore=shutil.ignore_patterns("micropip-*"))
+    run_python(tmp_path, ROOT / "scripts/network_wheel.py", served)
+    served.with_suffix(".txt").write_text("\n".join(os.listdir(served)), encoding="utf-8")
+    shutil.make_archive(tmp_path / "packed/classes", "zip", tmp_path, "fractal_proto")
     statuses = "[...document.querySelectorAll('#calls b')].map(status => status.className)"
     last_row = "document.querySelector('canvas').getContext('2d').getImageData(0, 479, 720, 1).data"
     browser.problems.clear()
