@@ -336,7 +336,7 @@ def network_wheel(session: nox.Session) -> None:
 
 @nox.session(reuse_venv=False)
 def network(session: nox.Session) -> None:
-    """Let pip replace the network wheel by the full wheel, and the reverse. Then run the layer's cheap tests on it."""
+    """Let pip replace the network wheel by the full wheel, and the reverse. Then run the layer's tests on it."""
     wheel = build_network_wheel(session)
     session.install(f"{wheel}[testing]", "pip", *groups("test", "peers"))
     with tempfile.TemporaryDirectory() as folder:
@@ -349,14 +349,14 @@ def network(session: nox.Session) -> None:
             session.run(*pip, wheel)
     session.run("python", "-I", "tests/scripts/network_wheel_checks.py", "examples")
     session.env["HYPOTHESIS_PROFILE"] = "quick"  # `tests` and `short` have had all examples
-    run_in_workers(session, *(session.posargs or ["-m", f"not (slow or {OWN})", *NETWORK]))
+    run_in_workers(session, *(session.posargs or ["-m", f"law or not (slow or {OWN})", *NETWORK]))
 
 
 @nox.session(python=False)
 def network_pypy(session: nox.Session) -> None:
-    """Run the short tests of the network layer on its wheel, on PyPy."""
+    """Run the laws and the short tests of the network layer on its wheel, on PyPy."""
     session.env["HYPOTHESIS_PROFILE"] = "quick"
-    chosen = ["-m", f"({SHORT}) and not same_everywhere", "--assert=plain", "--showlocals", *NETWORK]
+    chosen = ["-m", f"law or (({SHORT}) and not same_everywhere)", "--assert=plain", "--showlocals", *NETWORK]
     run_on_pypy(session, PYPY_JIT, session.posargs or chosen, build_network_wheel(session))
 
 
