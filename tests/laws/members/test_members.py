@@ -128,6 +128,7 @@ STEPS = st.builds("{} {}".format, st.sampled_from(OPERATIONS), st.sampled_from("
 
 
 @pytest.mark.slow
+@pytest.mark.same_everywhere
 @pytest.mark.timeout(600)
 @pytest.mark.seeds(6, of=24)
 def test_the_laws_hold_after_drawn_operations(tmp_path_factory, reserve_port, seed):
