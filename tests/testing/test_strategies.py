@@ -257,7 +257,7 @@ def test_all_names_of_the_package_load_without_hypothesis_and_a_check_says_what_
         "try:\n    asyncio.run(check_services([]))\n"
         "except ModuleNotFoundError as error:\n    print(error)"
     )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "-P", "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == 'drawing messages needs Hypothesis: pip install "orbit-lite[testing]"'
 
 
