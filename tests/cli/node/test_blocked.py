@@ -208,6 +208,8 @@ async def test_the_actor_of_a_node_that_may_not_exit_moves_when_the_report_ends(
 @pytest.mark.parametrize("is_transaction", [False, True])
 async def test_a_call_crashes_two_nodes_at_most(cluster, is_transaction):
     async with await cluster.form(3) as client:
+        # A transaction that starts slowly and finds its actor newly activated counts as having lost a node already.
+        await call(client, 0, "home")
         work = client.transact(call, client, 0, "crash", timeout=200) if is_transaction else call(client, 0, "crash")
         with pytest.raises(InvocationFailed, match="not tried again"):
             await cluster.result(work)
