@@ -418,7 +418,8 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_worker_runs_its_own_exit_steps_but_not_those_of_a_launcher(run, tmp_path):
+def test_a_worker_runs_its_own_exit_steps_but_not_those_of_a_launcher(run, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYPY_GC_INCREMENT_STEP", "1MB")  # else PyPy starts the launcher again, with a second helper
     (tmp_path / "till.py").write_text(PROGRAM + ENDING, "utf-8")
     (tmp_path / "launch.py").write_text(LAUNCHER, "utf-8")
     command = run("till:Till", "--workers", 1, launcher=["launch.py"]).ready()
