@@ -322,7 +322,7 @@ async def test_new_calls_go_elsewhere_when_a_connection_falls_silent(
             stream_id += 2
 
     speaks = asyncio.Event()
-    monkeypatch.setattr(keepalive, "EARLY", 0.01)
+    # EARLY keeps its value, or a slow first call would use up the early PING
     monkeypatch.setattr(keepalive, "DOUBT", 0.02)
     direct = await raw_server(script)
     async with ConnectionPool() as pool:
