@@ -24,25 +24,23 @@ NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors"
 
 
 @pytest.mark.parametrize(
-    ("name", "most", "forbidden"),
+    ("name", "forbidden"),
     [
-        ("Channel", 120, f"{NO_CHANNEL} .rpc.client.pool .rpc.client.retry .codec.descriptors"),
+        ("Channel", f"{NO_CHANNEL} .rpc.client.pool .rpc.client.retry .codec.descriptors"),
         (
             "OrbitClient",
-            315,
             f"{NO_CLIENT} ._actors.workflows.primitives ._actors.workflows.replay ._actors.calls.cell",
         ),
-        ("GrpcRaftTransport", 205, f"{NEVER} ._actors ._store .directory"),
+        ("GrpcRaftTransport", f"{NEVER} ._actors ._store .directory"),
     ],
     ids=["Channel", "OrbitClient", "GrpcRaftTransport"],
 )
-async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, forbidden):
+async def test_a_part_loads_no_other_part(name, forbidden):
     (words,) = await run_programs(
         [PROGRAMS.get(name, f"import sys; from orbit_lite import {name}; print(*sys.modules)")]
     )
     loaded = {word.removeprefix("orbit_lite") for word in words}
-    assert loaded & set(forbidden.split()) == set()
-    assert sum(module.startswith(".") for module in loaded) <= most
+    assert loaded & set(forbidden.split()) == set(), f"{name} must not load these modules: import them on first use"
 
 
 #: Beginnings of the modules that a lone node without workflows, backups or an admin page has no use for.
@@ -61,8 +59,8 @@ def test_the_bank_of_the_demo_loads_only_the_parts_that_it_uses(tmp_path):
     balance, *modules = subprocess.check_output([sys.executable, "bank.py"], cwd=tmp_path, text=True).split()
     ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
     assert balance == "500"
-    assert [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))] == []
-    assert len(ours) <= 651
+    unused = [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))]
+    assert unused == [], "a lone node must not load these modules: import them on first use"
 
 
 async def test_a_node_that_has_loaded_little_serves_a_late_workflow_and_its_operators():

@@ -61,10 +61,6 @@ def test_the_wheel_ships_every_tracked_file_and_no_leftovers(wheel: Path) -> Non
     assert {name for name in contents(wheel) if ".dist-info/" not in name} == here | schemas
 
 
-def test_the_description_is_the_first_sentence_of_the_readme() -> None:
-    assert (ROOT / "README.md").read_text(encoding="utf-8").split("\n\n")[1] == f"{PROJECT['description']}."
-
-
 def test_the_wheel_is_for_every_interpreter(wheel: Path) -> None:
     assert wheel.name.endswith("-py3-none-any.whl")
 

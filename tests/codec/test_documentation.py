@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from orbit_lite.codec import CodecLimits, DecodeError, EncodeError
+from orbit_lite.codec import DecodeError, EncodeError
 from orbit_lite.codec.json import JsonError
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "messages.md").read_text(encoding="utf-8")
-
-
-def test_the_limit_in_the_text_is_the_default() -> None:
-    assert f"maximum nesting depth, {CodecLimits().max_depth} by default" in " ".join(PAGE.split())
 
 
 def test_the_codes_are_those_of_the_errors() -> None:

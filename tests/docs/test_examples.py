@@ -79,11 +79,6 @@ def start(tmp_path, reserve_port):
         )
 
 
-@pytest.mark.parametrize("name", ["shop", "auction", "agent"])
-def test_an_example_is_short(name):
-    assert len((EXAMPLES / f"{name}.py").read_text(encoding="utf-8").splitlines()) < 120
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(

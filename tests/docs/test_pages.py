@@ -257,14 +257,14 @@ def test_the_first_page_of_the_manual_links_to_all_others():
     first = ROOT / "docs/README.md"
     linked = {first.parent / name for name in re.findall(r"\]\(([^)#]+)", first.read_text(encoding="utf-8"))}
     moved = set(first.parent.glob("guides/*.md"))
-    assert set(first.parent.rglob("*.md")) - linked - moved == {first}
+    assert set(first.parent.rglob("*.md")) - linked - moved == {first}, "link each page in docs/README.md"
 
 
 def test_files_and_folders_that_the_pages_name_exist():
     text = "\n".join(page.read_text(encoding="utf-8") for page in PAGES)
     named = re.findall(r"`(?:\./)?((?:orbit_lite|tests|scripts|schema|docs)/[a-z0-9_./-]*)[` ]", text)
     assert named
-    assert {path for path in named if not (ROOT / path).exists()} == set()
+    assert {path for path in named if not (ROOT / path).exists()} == set(), "correct these paths in the pages"
 
 
 def test_the_manual_shows_the_bank_of_the_demo() -> None:
@@ -287,7 +287,7 @@ def test_commands_in_the_text_exist(page: Path) -> None:
                 verb = verb.commands[word]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", [*PAGES, ROOT / "orbit_lite/README.md"], ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_to_files_and_headings_that_exist(page: Path) -> None:
     for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", page.read_text(encoding="utf-8")):
         name, _, anchor = link.partition("#")

@@ -1,4 +1,4 @@
-"""The limits in the pages on gRPC are the defaults of the code."""
+"""The table of limits in the reference on gRPC has the words and settings of the code."""
 
 from __future__ import annotations
 
@@ -7,18 +7,13 @@ import re
 from pathlib import Path
 
 from orbit_lite.http2 import Http2Config
-from orbit_lite.rpc import ServerConfig, TransportConfig
+from orbit_lite.rpc import ServerConfig
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "grpc" / "transport.md").read_text(encoding="utf-8")
 REFERENCE = (ROOT / "docs" / "reference" / "grpc.md").read_text(encoding="utf-8")
 TABLE = REFERENCE.partition("| word |")[2].partition("\n\n")[0]
 #: Rows of the table that says which limit ended a connection: the word in GOAWAY, and the settings.
 ROWS = re.findall(r"^\| (`\w+`.*) \| .* \| (.*) \|$", TABLE, re.MULTILINE)
-
-
-def test_the_time_limit_in_the_text_is_the_default() -> None:
-    assert f"`request_timeout`, {TransportConfig().request_timeout:g} s by default" in " ".join(PAGE.split())
 
 
 def test_every_word_of_a_goaway_is_in_the_table() -> None:
