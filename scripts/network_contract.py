@@ -1,4 +1,4 @@
-"""The kind of import contract that keeps the network layer whole. pyproject.toml gives it to import-linter."""
+"""The kind of import contract that keeps the network layer whole. .importlinter gives it to import-linter."""
 
 from __future__ import annotations
 

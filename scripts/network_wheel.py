@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Build the wheel that has only the network layer, and print its path.
 
-The contract `network` in pyproject.toml lists its modules. This needs only the standard library. The same source gives
+The contract `network` in .importlinter lists its modules. This needs only the standard library. The same source gives
 the same bytes, if zlib is the same, too.
 """
 
@@ -15,13 +15,16 @@ import re
 import sys
 import tomllib
 from collections.abc import Iterator, Mapping
+from configparser import ConfigParser
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 ROOT = Path(__file__).resolve().parent.parent
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 PROJECT = PYPROJECT["project"]
-(LAYER,) = (contract for contract in PYPROJECT["tool"]["importlinter"]["contracts"] if contract["id"] == "network")
+CONTRACTS = ConfigParser()
+CONTRACTS.read_string((ROOT / ".importlinter").read_text(encoding="utf-8"))
+LAYER = {key: CONTRACTS["importlinter:contract:network"][key].split() for key in ("modules", "without")}
 #: What the packages have beside their modules.
 DATA = ("orbit_lite/py.typed", "gen/orbit_proto/py.typed", "gen/orbit_proto/descriptors.binpb")
 TAG = "py3-none-any"

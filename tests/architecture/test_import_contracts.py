@@ -1,23 +1,15 @@
-"""The import contracts of pyproject.toml hold, and no module escapes them."""
+"""The import contracts of .importlinter hold, and no module escapes them."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-CONTRACTS: dict[str, dict[str, Any]] = {
-    contract["id"]: contract
-    for contract in tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["importlinter"][
-        "contracts"
-    ]
-}
+from network_wheel import CONTRACTS, ROOT
 
 # Packages that decide. Every file of them is pure, except the shells: they wait, read clocks and draw randomness.
 CORES = {
@@ -382,9 +374,11 @@ def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
         assert graph.direct_import_exists(**edge), edge
         assert not at_run_time.direct_import_exists(**edge), edge
         graph.remove_import(**edge)
-    effects = set(CONTRACTS["pure"]["forbidden_modules"])
+    effects = set(CONTRACTS["importlinter:contract:pure"]["forbidden_modules"].split())
     files = modules(*(f"orbit_lite.{name}" for name in CORES))
-    assert {name for name in files if graph.find_upstream_modules(name) & effects} == SHELLS
+    shells = {name for name in files if graph.find_upstream_modules(name) & effects}
+    assert not shells - SHELLS, "these modules reach a clock, a task or I/O: remove that import, or add them to SHELLS"
+    assert not SHELLS - shells, "these modules are pure or gone: take them out of SHELLS"
 
 
 @pytest.mark.parametrize(
@@ -392,4 +386,5 @@ def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
     [("domain", {"_actors", "model", "raft", "_two_phase", "_values"}), ("transport", {"codec", "http2", "rpc"})],
 )
 def test_both_walls_have_every_package_behind_them(contract: str, packages: set[str]) -> None:
-    assert covered(CONTRACTS[contract]["source_modules"]) == modules(*(f"orbit_lite.{name}" for name in packages))
+    listed = CONTRACTS[f"importlinter:contract:{contract}"]["source_modules"].split()
+    assert covered(listed) == modules(*(f"orbit_lite.{name}" for name in packages))

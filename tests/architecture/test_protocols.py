@@ -5,12 +5,10 @@ Each protocol of the library is listed here, as `package.Name`, under the reason
 
 import ast
 import re
-import tomllib
 from collections import defaultdict
 from functools import cache
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from network_wheel import CONTRACTS, ROOT
 
 #: Released names, which users may implement.
 RELEASED = {
@@ -86,7 +84,7 @@ SEVERAL = {
     "services.Located": ("EtcdDirectory", "RemoteDirectory"),
     "telemetry.Source": ("OrbitNode", "ConnectionPool"),
 }
-#: The one implementation, which the layers in pyproject.toml forbid the protocol's package to import.
+#: The one implementation, which the layers in .importlinter forbid the protocol's package to import.
 UPWARD = {
     "_actors.OtherCoordinators": "TransactionPeers",
     "_actors.OtherNodes": "PeerStreams",
@@ -135,8 +133,8 @@ def is_forbidden(importer, imported):
     def is_in(module, packages):
         return any(f"{module}.".startswith(package.removesuffix(".*") + ".") for package in packages)
 
-    settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-    for contract in settings["tool"]["importlinter"]["contracts"]:
+    for section in CONTRACTS.values():
+        contract = {key: text.strip().splitlines() for key, text in section.items()}
         if is_in(importer, contract.get("source_modules", ())) and is_in(imported, contract["forbidden_modules"]):
             return True
         above = []
@@ -150,7 +148,9 @@ def is_forbidden(importer, imported):
 
 def test_every_protocol_has_a_reason(nodes_of):
     protocols, _ = classes(nodes_of)
-    assert sorted(name for name, _ in protocols) == sorted([*RELEASED, *OPEN, *SEVERAL, *UPWARD])
+    assert sorted(name for name, _ in protocols) == sorted([*RELEASED, *OPEN, *SEVERAL, *UPWARD]), (
+        "list each protocol in this file, under its reason"
+    )
 
 
 def test_the_released_protocols_are_in_a_recorded_surface():

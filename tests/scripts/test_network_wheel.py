@@ -25,7 +25,7 @@ def copy(tmp_path):
     for name in ("orbit_lite", "gen", "scripts"):
         without_caches = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, tmp_path / name, ignore=without_caches, copy_function=shutil.copyfile)
-    for name in ("pyproject.toml", "LICENSE"):
+    for name in ("pyproject.toml", ".importlinter", "LICENSE"):
         shutil.copyfile(ROOT / name, tmp_path / name)
     return tmp_path
 
