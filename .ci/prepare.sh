@@ -1,4 +1,4 @@
-# Installs what .ci/run and .ci/full both need. They read this file in the root of the repository.
+# The functions that .ci/run and .ci/full both need. They read this file in the root of the repository.
 
 # from_apt PACKAGE...
 from_apt() {
@@ -10,43 +10,54 @@ from_apt() {
 }
 
 # The tests of etcd and PostgreSQL skip where the servers are missing, so Debian and Ubuntu get them first.
-missing=()
-command -v etcd >/dev/null || missing+=(etcd-server)
-command -v etcdctl >/dev/null || missing+=(etcd-client)
-command -v pgbouncer >/dev/null || missing+=(pgbouncer)
-command -v tinyproxy >/dev/null || missing+=(tinyproxy-bin)
-command -v nginx >/dev/null || missing+=(nginx-light)
-compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
-((${#missing[@]} == 0)) || from_apt "${missing[@]}"
+install_servers() {
+    local missing=()
+    command -v etcd >/dev/null || missing+=(etcd-server)
+    command -v etcdctl >/dev/null || missing+=(etcd-client)
+    command -v pgbouncer >/dev/null || missing+=(pgbouncer)
+    command -v tinyproxy >/dev/null || missing+=(tinyproxy-bin)
+    command -v nginx >/dev/null || missing+=(nginx-light)
+    compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
+    ((${#missing[@]} == 0)) || from_apt "${missing[@]}"
+}
 
 # from_conda_forge FOLDER PACKAGE...
 from_conda_forge() {
     micromamba create --yes --override-channels --channel conda-forge --prefix "$@" </dev/null >/dev/null
 }
 
-# The newest CPython that pyproject.toml claims, and actionlint, come from conda-forge unless PATH has them.
 newest=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | tail -n 1)
 tools=$PWD/.cache/tools-$newest
 export PATH=$PATH:$tools/bin
-if ! { "python$newest" -V && actionlint -version; } >/dev/null 2>&1; then
-    if ! command -v micromamba >/dev/null; then
-        echo "$0: put python$newest and actionlint on PATH, or micromamba, which then installs them" >&2
-        exit 1
-    fi
-    from_conda_forge "$tools" "python=$newest.*=*_cp${newest/./}" actionlint
-fi
+optimized=$PWD/.cache/python-optimized
+tmp_on_disk=${TMPDIR:-/tmp}
 
-# The quick tests use this machine's Python and disk. The later sessions take faster ones, if there are any.
-use_faster_python_and_disk() {
+install_pythons() {
+    # The newest CPython that pyproject.toml claims, and actionlint, come from conda-forge unless PATH has them.
+    if ! { "python$newest" -V && actionlint -version; } >/dev/null 2>&1; then
+        if ! command -v micromamba >/dev/null; then
+            echo "$0: put python$newest and actionlint on PATH, or micromamba, which then installs them" >&2
+            exit 1
+        fi
+        from_conda_forge "$tools" "python=$newest.*=*_cp${newest/./}" actionlint
+    fi
     # pyenv builds Python without optimizations, which costs a tenth of the time.
     unoptimized=$(python3 -c 'import sysconfig as s
 print("" if "--enable-optimizations" in s.get_config_var("CONFIG_ARGS") else s.get_python_version())') || unoptimized=
     if [[ -z ${PYTHON:-} && $unoptimized ]] && command -v micromamba >/dev/null; then
-        optimized=$PWD/.cache/python-$unoptimized
-        if [[ -x $optimized/bin/python ]] || from_conda_forge "$optimized" "python=$unoptimized.*"; then
-            export PYTHON=$optimized/bin/python
-        fi
+        [[ -x $optimized/bin/python ]] || from_conda_forge "$optimized" "python=$unoptimized.*" || rm -rf "$optimized"
     fi
+    choose_python
+    ./scripts/test --version # makes the environment of nox, which all checks share
+}
+
+choose_python() {
+    [[ -n ${PYTHON:-} || ! -x $optimized/bin/python ]] || export PYTHON=$optimized/bin/python
+}
+
+prepare() {
+    together install_servers install_pythons
+    choose_python
     # Temporary files go into memory, if 8 GiB fit there and may be executed.
     room=$(findmnt --noheadings --first-only --bytes --output AVAIL --options nonoexec /dev/shm 2>/dev/null) || room=0
     if [[ -z ${TMPDIR:-} ]] && ((room > 8 << 30)); then
@@ -57,7 +68,24 @@ print("" if "--enable-optimizations" in s.get_config_var("CONFIG_ARGS") else s.g
     fi
 }
 
-# sessions NAME...: run sessions of nox one at a time, because the workers of one session use all processors.
-sessions() {
-    ./scripts/test --error-on-missing-interpreters -s "$@" </dev/null
+# together FUNCTION FUNCTION: run both at once. Fail if either fails.
+together() {
+    # A pipeline, because a job that starts with `&` ignores Ctrl-C.
+    { "$1" </dev/null >&3 3>&- | "$2" </dev/null 3>&-; } 3>&1
+}
+
+# check TAG: run the session of nox with this tag. Its output grows in build/logs/, and is shown at its end.
+check() {
+    local outcome=passed log=build/logs/$1.log began=$SECONDS
+    ./scripts/test --error-on-missing-interpreters -t "$1" </dev/null >"$log" 2>&1 || outcome=FAILED
+    cat "$log"
+    echo "== $1 $outcome after $((SECONDS - began)) s"
+    [[ $outcome == passed ]]
+}
+
+# checks COUNT TAG...: run all these checks, COUNT at a time. Fail if any fails.
+checks() {
+    (($# > 1)) || return 0
+    mkdir -p build/logs
+    printf '%s\n' "${@:2}" | xargs -n 1 -P "$1" bash -c "$(declare -f check); check \"\$1\"" check || return 1
 }

@@ -42,8 +42,6 @@ def test(arguments: list[str]) -> NoReturn:
     """Run nox; without arguments, its default sessions side by side."""
     programs = prepare(ROOT / ".venv-test", TEST_TOOLS)
     share_pip_index()
-    # Tests start many processes. Each would compile all modules anew where the machine forbids to keep the result.
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.chdir(ROOT)
     become([str(programs / "python"), "-m", "nox", *arguments])
 

@@ -27,7 +27,6 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from orbit_lite._left_out import LEFT_OUT
-from orbit_lite.fast import FAST
 from orbit_lite.security._signing.tools import can_sign, sign
 from orbit_lite.security.certificates import Subject
 from orbit_lite.testing._ports import reserve
@@ -64,10 +63,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
 _TESTS = Path(__file__).parent
 #: The markers that noxfile.py gives to `--files-with`.
-_SESSION_MARKERS = {
-    *("quick", "smoke", "bench", "compat", "released", "upgrade"),
-    *("pypy", "newest", "subclassed", "plain", "eager", "uvloop", "systems", "django6"),
-}
+_SESSION_MARKERS = {"quick", "upgrade", "pypy", "systems", "django6"}
 
 _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
 
@@ -123,14 +119,14 @@ def _named_markers(path: Path) -> frozenset[str]:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Give each folder the `pytestmark` of its conftest.py. Mark the tests that need a server or a real peer."""
+    """Give each folder the `pytestmark` of its conftest.py. Mark the tests that need etcd or PostgreSQL."""
     for folder in {node for item in items for node in item.listchain() if isinstance(node, pytest.Directory)}:
         conftest = config.pluginmanager.get_plugin(str(folder.path / "conftest.py"))
         markers = getattr(conftest, "pytestmark", [])
         for marker in markers if isinstance(markers, list) else [markers]:
             folder.add_marker(marker)
     for item in items:
-        if item.get_closest_marker("interop") or {"postgres", "etcd_url"} & set(getattr(item, "fixturenames", ())):
+        if {"postgres", "etcd_url"} & set(getattr(item, "fixturenames", ())):
             item.add_marker("server")
         _check_markers_are_named(item)
 
@@ -145,8 +141,6 @@ def _check_markers_are_named(item: pytest.Item) -> None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     random.seed(f"{SEED} setup {item.name}")
-    if not FAST and item.get_closest_marker("fast_path"):
-        pytest.skip("the fast paths are off")
     if time.monotonic() > _FUZZ_UNTIL:
         pytest.skip("the time for fuzzing is over")
 
@@ -177,11 +171,11 @@ def _restore_log_levels() -> Iterator[None]:
             logger.setLevel(level)
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture(name="idle_time")
 def _idle_time(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Give the tests marked `idle_time` their clock. uvloop's clock cannot be replaced."""
+    """Let the clock advance only while the loop waits in vain. uvloop's clock cannot be replaced."""
     with ExitStack() as stack:
-        if request.node.get_closest_marker("idle_time") and not request.config.option.uvloop:
+        if not request.config.option.uvloop:
             from tests.idle_time import idle_time
 
             stack.enter_context(idle_time())
@@ -239,7 +233,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(optionalhook=True)  # without pytest-xdist there is no such hook
 def pytest_xdist_auto_num_workers() -> int:
     """Run one worker more than there are processors: many tests wait for processes and timers."""
-    return (os.cpu_count() or 1) + 1
+    return int(os.environ.get("PYTEST_XDIST_AUTO_NUM_WORKERS", (os.cpu_count() or 1) + 1))
 
 
 def pytest_report_header() -> str:

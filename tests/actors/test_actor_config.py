@@ -5,7 +5,7 @@ import pytest
 from orbit_lite.actors import ActorConfig
 from orbit_lite.errors import ConfigurationError
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 
 def test_defaults_are_those_of_orbit_rs_where_it_has_them() -> None:

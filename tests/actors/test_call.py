@@ -14,7 +14,7 @@ from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.errors import TimeoutError
 from orbit_lite.model import AddressableReference, Attempt, Json
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 Host = Callable[..., ActorSystem]
 

@@ -24,7 +24,7 @@ from orbit_lite.converters.records import change_from_proto
 from orbit_lite.testing import MemoryNode
 from orbit_lite.testing.clock import run
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 REFUSED = "refused"
 RUNS = ("argument", "step", "taken", "untaken", "child")

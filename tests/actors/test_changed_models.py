@@ -18,7 +18,7 @@ from orbit_lite._values.forms import form_of
 from orbit_lite.testing import MemoryNode
 from tests.actors.test_changed_classes import PLACES, REFUSED, Change, deploy, findings_of, renaming
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 pydantic = pytest.importorskip("pydantic")
 AliasChoices = pydantic.AliasChoices

@@ -14,7 +14,7 @@ from orbit_lite._actors.workflows.handle import WorkflowRun
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests.actors.collections.test_cost import counted_lines
 
-pytestmark = [pytest.mark.pypy, pytest.mark.same_everywhere, pytest.mark.plain]
+pytestmark = [pytest.mark.pypy, pytest.mark.same_everywhere]
 
 SIZE = 15 if settings().max_examples < 100 else 90
 

@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite.actors import ActorConfig
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 DOCS = Path(__file__).parents[2] / "docs"
 DOCUMENT = "".join((DOCS / folder / "actors.md").read_text(encoding="utf-8") for folder in ("app", "reference"))

@@ -16,7 +16,7 @@ from orbit_lite.model import AddressableReference, Int32Key, Json, KeyKind, Node
 if TYPE_CHECKING:
     from pathlib import Undefined  # type: ignore[attr-defined]
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 
 @dataclass

@@ -20,7 +20,7 @@ from orbit_lite.errors import TransactionAborted
 from orbit_lite.rpc import Metadata
 from orbit_lite.testing import MemoryNode
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 
 class Refused(Exception):

@@ -8,7 +8,7 @@ import pytest
 from orbit_lite.actors import ActorContext, ActorRef
 from orbit_lite.model import AddressableReference, Int64Key, Json, NodeId, NoKey, Outcome
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 _Result = TypeVar("_Result")
 

@@ -10,7 +10,7 @@ from orbit_lite.actors import ActorConfig, ActorRegistry, ActorType, actor, acto
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, Status
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, Json, Key, KeyKind, NoKey, StringKey
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 
 def audited(method: Callable[..., Coroutine[Any, Any, Json]]) -> Callable[..., Coroutine[Any, Any, Json]]:

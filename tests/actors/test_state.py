@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from tests.actors.conftest import MemoryRecords
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 
 @dataclass

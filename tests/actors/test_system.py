@@ -42,7 +42,7 @@ from orbit_lite.model import (
 )
 from orbit_lite.telemetry import OTHER_METHOD
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 Host = Callable[..., ActorSystem]
 

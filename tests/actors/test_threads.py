@@ -9,7 +9,7 @@ from orbit_lite import InvocationFailed, actor, blocking, workflow
 from orbit_lite._actors import threads
 from orbit_lite.testing import MemoryCluster, MemoryNode
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 PLACES = 16
 

@@ -12,7 +12,7 @@ from orbit_lite import OrbitNode, actor, workflow
 from orbit_lite.actors import ActorConfig
 from tests import needs
 
-pytestmark = [pytest.mark.real_loop, pytest.mark.pypy, pytest.mark.plain]
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
 THREADS = 16
 STEPS = 40

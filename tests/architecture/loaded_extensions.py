@@ -1,7 +1,7 @@
 """Run a node and a client of it in this process, then name every compiled extension loaded from outside the standard
 library. Exit status 1 if there is one.
 
-A program of its own, so that the test runner's modules are not mistaken for the node's: `nox -s pure` and
+A program of its own, so that the test runner's modules are not mistaken for the node's: `nox -s wheel` and
 test_pure_python.py start it.
 """
 

@@ -16,8 +16,6 @@ from orbit_lite.converters import actors
 from orbit_lite.services.actors import _probes
 from orbit_proto.orbit import lite
 
-pytestmark = pytest.mark.newest
-
 NEVER = ".node ._admin .storage .security.credentials ._actors.system sqlite3 h2 h11 click rich uvicorn multiprocessing"
 NO_CLIENT = f"{NEVER} .raft .rpc.server.serving"
 NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors"

@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.newest
-
 PROGRAM = Path(__file__).with_name("loaded_extensions.py")
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.newest
-
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "orbit_lite"
 PAGE = ROOT / "docs" / "contributing" / "architecture.md"

@@ -387,7 +387,7 @@ async def test_the_service_config_or_the_scope_ends_the_wait_for_a_node(timeout:
             await call(client, timeout=3600)
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_errors_of_actors_open_no_breaker(start: Any) -> None:
     node = await start("n1")
     node.error = Unavailable("the actor's database is down", retryable=False, executed=Executed.YES)
@@ -398,7 +398,7 @@ async def test_errors_of_actors_open_no_breaker(start: Any) -> None:
         assert await call(client) == "n1"
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_client_says_why_none_of_its_nodes_can_be_reached() -> None:
     async with OrbitClient("127.0.0.1:1,127.0.0.1:2", connection_timeout=0.02) as client:
         with pytest.raises(ConnectError, match=r"no endpoint is ready: .*:1: .*:2: "):
@@ -516,7 +516,7 @@ async def test_only_an_idempotent_call_runs_again_at_an_actor_without_state(star
                 await caller.actor("Account", "a").invoke("put")
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(
     start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

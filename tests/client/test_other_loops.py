@@ -1,4 +1,4 @@
-"""Clients survive the event loops of qasync, rloop and trio-asyncio, which `nox -s loops` installs."""
+"""Clients survive the event loops of qasync, rloop and trio-asyncio, which `nox -t loops` installs."""
 
 import asyncio
 import socket

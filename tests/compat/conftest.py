@@ -5,8 +5,6 @@ from contextlib import contextmanager
 
 import pytest
 
-pytestmark = pytest.mark.compat
-
 
 @pytest.fixture
 def deprecated(request):

@@ -210,7 +210,7 @@ async def test_a_handler_that_returns_text_is_left_alone(connect):
     await stream.close()
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_stream_has_a_config_and_counts_late_answers(connect, deprecated):
     handler = Handler("1", "2", "3")
     channel = await connect(handler)

@@ -13,8 +13,9 @@ import pytest
 
 from orbit_lite._runtime.old_forms import ParkedTask
 from orbit_lite._runtime.wakeup import Wakeup
+from tests import needs
 
-pytestmark = pytest.mark.fast_path
+pytestmark = needs.fast_paths
 
 marker: contextvars.ContextVar[str] = contextvars.ContextVar("marker", default="")
 

@@ -16,8 +16,6 @@ import orbit_proto
 from orbit_lite import codec
 from orbit_lite.converters.presence import fields
 
-pytestmark = [pytest.mark.newest, pytest.mark.plain]
-
 
 @dataclass(frozen=True)
 class Wire:

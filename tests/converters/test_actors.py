@@ -22,6 +22,7 @@ from orbit_lite.errors import SerializationError
 from orbit_lite.model import AddressableReference, Attempt, Int32Key, InvocationRequest, NodeId
 from orbit_lite.testing import strategies
 from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -158,7 +159,7 @@ def test_the_two_ways_to_read_a_call_agree(rest: bytes, known: bytes) -> None:
         assert read_call(data) == expected
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_a_call_that_was_passed_on_once_is_known_too(monkeypatch: pytest.MonkeyPatch) -> None:
     read_call(KNOWN)
     monkeypatch.delattr(actors, "_read_any")
@@ -167,7 +168,7 @@ def test_a_call_that_was_passed_on_once_is_known_too(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("key", [0, 1, 127, 128, 1 << 62, -1, Int32Key(300), Int32Key(-1)])
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_a_call_of_an_actor_with_a_number_is_known_too(key: int | Int32Key) -> None:
     reference = AddressableReference.of("Counter", key)
     data = write_call(reference, "add", "[1]", "id")

@@ -26,7 +26,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from datetime import datetime
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -344,12 +344,15 @@ def _demo(words: Sequence[str]) -> list[str]:
 
 
 def _checks(words: Sequence[str]) -> list[str]:
-    """Check that the sessions exist."""
-    sessions = re.findall(
-        r"^@nox\.session.*\ndef (\w+)", (ROOT / "noxfile.py").read_text(encoding="utf-8"), re.MULTILINE
-    )
-    for option, name in pairwise(words):
-        assert option != "-s" or name.partition("-")[0] in sessions
+    """Let nox only list the sessions, which fails if they do not exist."""
+    pytest.importorskip("nox")
+    arguments = takewhile(lambda word: word not in ("--", "&&"), words[1:])
+    return [sys.executable, "-m", "nox", "--noxfile", str(ROOT / "noxfile.py"), "--list", *arguments]
+
+
+def _uv(words: Sequence[str]) -> list[str]:
+    """Check that the project's files exist which `uv run` is given."""
+    assert all((ROOT / word).exists() for word in words if word.startswith(("scripts/", "tests/")))
     return ["true"]
 
 
@@ -375,6 +378,8 @@ STAND_INS: dict[str, Callable[[Sequence[str]], list[str]]] = {
     "grpcurl": _grpcurl,
     "./scripts/demo": _demo,
     "./scripts/test": _checks,
+    "uvx": lambda words: _checks(words[1:]),
+    "uv": _uv,
     "pytest": _python,
     "python": _python,
     **dict.fromkeys(("docker", "kubectl", "systemctl"), _elsewhere),

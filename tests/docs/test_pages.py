@@ -84,7 +84,10 @@ NEEDS = {
     "from opentelemetry": "opentelemetry",
     "from prometheus_client": "prometheus_client",
 }
-MARKS = {"network-layer.md": [pytest.mark.smoke], "django-tasks.md": [pytest.mark.django6, needs.django_tasks]}
+MARKS = {
+    "network-layer.md": [pytest.mark.quick, pytest.mark.gate],
+    "django-tasks.md": [pytest.mark.django6, needs.django_tasks],
+}
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ONE_COROUTINE = "the programs below are one coroutine"
@@ -233,7 +236,7 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
 
     They also find the errors in a program that calls actors wrongly.
     """
-    pytest.importorskip("mypy", reason="`nox -s exhaustive` has mypy, and runs this")
+    pytest.importorskip("mypy", reason="`nox -t exhaustive` has mypy, and runs this")
     for page in PAGES:
         text, _, rest = page.read_text(encoding="utf-8").partition(_ONE_COROUTINE)
         blocks = _BLOCK.findall(text)

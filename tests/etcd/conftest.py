@@ -11,8 +11,6 @@ import pytest
 from orbit_lite.etcd import Etcd
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
-pytestmark = pytest.mark.plain
-
 
 @pytest.fixture(scope="session")
 def program() -> str:

@@ -17,7 +17,8 @@ from orbit_lite.rpc.deadline import Deadline
 pytestmark = pytest.mark.server
 
 
-@pytest.mark.smoke
+@pytest.mark.quick
+@pytest.mark.gate
 async def test_a_key_is_put_read_and_deleted(etcd: Etcd) -> None:
     first = await etcd.put("größe", "1")
     second = await etcd.put("größe", b"\xff")

@@ -154,7 +154,7 @@ async def test_metadata_that_http_allows_is_no_error(serve: Serve) -> None:
     assert (await peer.end_of(1))["grpc-status"] == "0"
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_server_ends_the_calls_of_a_peer_that_answers_no_ping(serve: Serve) -> None:
     attacked = await serve(keep_alive_interval=0.1, keep_alive_timeout=0.1)
     peer = await attacked.connect()

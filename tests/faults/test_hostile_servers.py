@@ -355,7 +355,7 @@ async def test_a_large_request_to_a_window_of_zero_ends_with_its_deadline(hostil
 
 
 @pytest.mark.parametrize("pooled", [True, False])
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_server_that_asks_for_calm_is_not_stormed(hostile: Hostile, pooled: bool) -> None:
     connections = 0
 

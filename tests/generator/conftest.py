@@ -13,8 +13,6 @@ from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.codec.plan import CLASSES
 
-pytestmark = pytest.mark.newest
-
 #: By google.protobuf's `cpp_type`.
 SCALARS = {
     1: [0, 1, -1, 300, 70_000, 2**31 - 1],

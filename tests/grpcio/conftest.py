@@ -7,7 +7,7 @@ import pytest
 
 import orbit_lite.grpcio
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 
 class Sides:
@@ -66,7 +66,7 @@ class AioSides(Sides):
         return self.error.code().name, self.error.details()
 
 
-CROSSED = [pytest.param(names, marks=pytest.mark.interop) for names in ("ours-theirs", "theirs-ours", "theirs-theirs")]
+CROSSED = [pytest.param(names, marks=pytest.mark.server) for names in ("ours-theirs", "theirs-ours", "theirs-theirs")]
 
 
 @pytest.fixture(params=["ours-ours", *CROSSED])

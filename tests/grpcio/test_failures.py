@@ -48,7 +48,7 @@ def serve(listener, answer, may_answer):
 
 @pytest.mark.parametrize("shape", ["unary_unary", "unary_stream"])
 @pytest.mark.parametrize(
-    "implementations", ["ours-ours", pytest.param("theirs-theirs", marks=pytest.mark.interop)], indirect=True
+    "implementations", ["ours-ours", pytest.param("theirs-theirs", marks=pytest.mark.server)], indirect=True
 )
 @pytest.mark.parametrize(
     ("answer", "code", "words"),

@@ -145,7 +145,7 @@ def test_the_first_call_may_be_made_at_exit(run, ours):
     assert run(program) == ["b'last'"]
 
 
-@pytest.mark.interop
+@pytest.mark.server
 def test_every_name_that_grpcio_exports_is_there(run):
     grpc = pytest.importorskip("grpc")
     names, aio_names = run("import grpc; print(*grpc.__all__); print(*dir(grpc.aio))")
@@ -177,7 +177,7 @@ def test_an_agent_sees_the_import_of_private_modules_and_its_patches_see_each_ca
     assert run(agent, ECHO, program) == expected
 
 
-@pytest.mark.interop
+@pytest.mark.server
 def test_public_classes_are_also_in_the_modules_where_grpcio_defines_them(run):
     grpc = pytest.importorskip("grpc")
     classes = [member for member in map(vars(grpc.aio).get, grpc.aio.__all__) if isinstance(member, type)]

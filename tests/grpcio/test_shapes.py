@@ -19,7 +19,7 @@ import pytest
 import orbit_lite.grpcio as ours
 
 theirs = pytest.importorskip("grpc")
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 NAMES = [*theirs.__all__, *(f"aio.{name}" for name in theirs.aio.__all__ if name not in ("EOF", "ChannelArgumentType"))]
 CLASSES = [name for name in NAMES if inspect.isclass(attrgetter(name)(theirs))]

@@ -14,7 +14,7 @@ from orbit_lite.http2.fields import HeaderEncoder, HeaderMemory
 from orbit_lite.http2.streams import Stream
 from tests.http2.runs import one_by_one
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)

@@ -31,6 +31,7 @@ from orbit_lite.http2.events import (
 )
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream
+from tests import needs
 from tests.http2.runs import one_by_one, open_streams
 
 if TYPE_CHECKING:
@@ -524,7 +525,7 @@ def test_others_get_their_turn_between_many_requests(wire: Callable[..., Wire]) 
     assert len(everything(server.reader, b"")) == 68
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_a_request_is_one_event_whatever_comes_between_its_frames(server: Wire) -> None:
     """Clients first send the headers of all new calls, then their messages. Some add an empty frame at the end."""
     ids = range(1, 41, 2)
@@ -538,7 +539,7 @@ def test_a_request_is_one_event_whatever_comes_between_its_frames(server: Wire) 
     assert len(events) == len(ids)
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_data_after_a_large_piece_of_a_request_stays_in_order(server: Wire) -> None:
     pieces = [bytes([number]) * size for number, size in enumerate((10, 5000, 20, 30))]
     events = server.give(server.headers(1), *(server.data(1, piece) for piece in pieces), server.data(1, end=True))

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.fields import Fields, HeaderBlock, HeaderDecoder, HeaderEncoder, HeaderMemory, Malformed
+from tests import needs
 
 LIMIT, MOST = 16 * 1024, 128
 
@@ -127,7 +128,7 @@ def test_memory_never_gives_a_stale_answer(data: st.DataObject) -> None:
         assert remembering.decode(block).fields == expected
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_a_repeated_block_is_decoded_once() -> None:
     writer, ours = encoder(), decoder()
     writer.encode(REQUEST)
@@ -160,7 +161,7 @@ def test_a_size_update_counts_each_time_it_comes() -> None:
         ours.decode(b"\xbe")
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_the_memory_is_bounded() -> None:
     memory = HeaderMemory(LIMIT, MOST)
     writer, ours = HeaderEncoder(memory), HeaderDecoder(memory)
@@ -173,7 +174,7 @@ def test_the_memory_is_bounded() -> None:
     assert all(len(block) <= 1024 for block in memory.said.known.values())
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_tables_that_change_for_ever_are_not_all_remembered() -> None:
     memory, writer = HeaderMemory(LIMIT, MOST), Encoder()
     ours, here, steps = HeaderDecoder(memory), memory.heard, 0
@@ -185,7 +186,7 @@ def test_tables_that_change_for_ever_are_not_all_remembered() -> None:
     assert steps == 8
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_connections_share_what_they_have_learned() -> None:
     memory = HeaderMemory(LIMIT, MOST)
     seen = []
@@ -216,7 +217,7 @@ def trace(number: int) -> tuple[str, str]:
     return "traceparent", f"00-{number:032x}-{number:016x}-01"
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_a_traced_request_is_its_known_beginning_and_one_more_field() -> None:
     writer, reader, theirs = encoder(), decoder(), Decoder()
     for fields in (REQUEST, REQUEST, (*REQUEST, trace(1)), (*REQUEST, trace(2)), REQUEST):

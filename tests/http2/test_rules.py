@@ -10,6 +10,7 @@ import pytest
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import DataReceived, HeadersReceived, RequestReceived, StreamReset
 from orbit_lite.http2.http2_config import Http2Config
+from tests import needs
 
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
@@ -467,7 +468,7 @@ def test_whole_responses_obey_the_same_rules(client: Wire, fault: str) -> None:
         assert (client.sent[-1].stream_id, client.sent[-1].code) == (stream_id, PROTOCOL)
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_small_pieces_that_come_together_are_one(server: Wire) -> None:
     server.give(server.headers(1))
     (event,) = server.give(

@@ -32,6 +32,7 @@ from orbit_lite.http2.frames import (
     window_update_frame,
 )
 from orbit_lite.http2.settings import INITIAL_WINDOW_SIZE
+from tests import needs
 from tests.http2.runs import one_by_one, open_streams
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
@@ -151,7 +152,7 @@ def test_frames_that_arrive_together_mean_the_same_as_one_by_one(
 
 
 @pytest.mark.parametrize("to_client", [True, False])
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_plain_calls_take_the_fast_path_from_the_second_one_on(to_client: bool) -> None:
     peer = Peer(client=to_client, streams=10)
     peer.hear(b"".join(said([((), b"abc", True, False)] * 10, to_client=to_client)) + settings_frame(()))
@@ -232,7 +233,7 @@ def test_a_new_entry_in_the_peers_table_changes_what_the_same_bytes_mean() -> No
 
 
 @pytest.mark.parametrize("to_client", [True, False])
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_a_read_that_begins_like_the_last_run_needs_no_new_pattern(
     to_client: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -273,7 +274,7 @@ def test_a_stream_id_after_the_last_one_opens_no_stream() -> None:
     assert LAST_STREAM_ID + 2 not in peer.story
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_the_reply_on_a_bare_stream_keeps_to_the_peers_window() -> None:
     peer = Peer(client=False, streams=0)
     peer.reader.receive(calls_in_two_reads(to_client=False)[0] + settings_frame([(INITIAL_WINDOW_SIZE, 2)]), 0.0)

@@ -16,7 +16,7 @@ from orbit_lite.errors import ConnectError
 from orbit_lite.rpc import Channel, Server, current_call
 
 pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 CERTIFICATE = Path(__file__).parents[1] / "rpc" / "localhost.pem"
 PEM = CERTIFICATE.read_bytes()

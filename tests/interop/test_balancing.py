@@ -16,7 +16,7 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc import Aborted, BalancedChannel, Server
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 grpc = pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
 
 PATH = "/test.Who/Call"

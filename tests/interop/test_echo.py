@@ -10,7 +10,7 @@ import pytest
 if TYPE_CHECKING:
     from tests.interop.conftest import Connected
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 FAILURE = "nicht jetzt ☺\n100 %"
 METADATA: list[tuple[str, str | bytes]] = [
@@ -44,7 +44,8 @@ async def test_a_failure_keeps_status_text_and_details(connected: Connected, met
     assert outcome.details == ["BUSY"]
 
 
-@pytest.mark.smoke
+@pytest.mark.quick
+@pytest.mark.gate
 async def test_metadata_of_both_kinds_goes_there_and_back(connected: Connected) -> None:
     outcome = await connected.client.call("Unary", ["mirror"], metadata=METADATA)
     assert outcome.status == 0

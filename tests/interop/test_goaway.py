@@ -10,7 +10,7 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import Channel
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 PATH = "/test.Echo/Unary"
 

@@ -19,7 +19,7 @@ from orbit_lite.rpc import Channel
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 HEALTH, DRAIN = "/grpc.health.v1.Health/Check", "/orbit.lite.NodeAdmin/Drain"
 

@@ -22,7 +22,7 @@ from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite.telemetry import expose
 from orbit_lite.telemetry.families import HELP
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 
 @dataclass

@@ -33,7 +33,7 @@ from orbit_lite.services import GrpcRaftTransport, start_raft_server
 from orbit_lite.storage import MemoryLogStore
 
 grpc = pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 ME, OTHER = NodeId("me"), NodeId("other", "ns")
 VOTE = "/orbit.consensus.RaftConsensus/RequestVote"

@@ -38,7 +38,7 @@ from orbit_lite.services import (
 )
 
 pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 
 NODE = NodeId("interop")
 INFO = NodeInfo(NODE, "http://127.0.0.1:1", 1, NodeCapabilities(("Echo",)), NodeStatus.ACTIVE)

@@ -11,7 +11,7 @@ from grpclib.const import Cardinality, Handler
 import orbit_lite.grpcio
 from orbit_lite.rpc import Channel, Server, ServerConfig, TransportConfig
 
-pytestmark = pytest.mark.interop
+pytestmark = pytest.mark.server
 grpc = pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
 
 PATH = "/test.Rows/Echo"

@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = pytest.mark.law
+pytestmark = pytest.mark.pypy

@@ -35,7 +35,7 @@ from orbit_lite.services.actors.stream import OPEN_STREAM
 from orbit_lite.telemetry import configure_logging
 from orbit_proto.orbit.shared import MessageProto
 
-pytestmark = [pytest.mark.pypy, pytest.mark.eager, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
 
 class Start(Protocol):

@@ -2,11 +2,7 @@
 
 import asyncio
 
-import pytest
-
 from orbit_lite import OrbitClient, OrbitNode, actor
-
-pytestmark = [pytest.mark.newest, pytest.mark.eager]
 
 
 async def test_each_method_and_hook_has_a_task_that_ends_with_it():

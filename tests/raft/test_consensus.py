@@ -43,7 +43,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.trust import check_founding
 from orbit_lite.storage import MemoryLogStore
 
-pytestmark = [pytest.mark.quick, pytest.mark.idle_time]
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time")]
 
 CONFIG = RaftConfig(
     election_timeout_min=0.1,

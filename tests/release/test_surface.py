@@ -20,8 +20,6 @@ from orbit_lite.records import Journal
 from orbit_proto.orbit.lite import NodeAdminBase
 from surface import Fact
 
-pytestmark = pytest.mark.compat
-
 PAGES = surface.read_pages(surface.ROOT)
 RELEASED = surface.read_records(surface.RECORDS)
 

@@ -1,4 +1,4 @@
-"""Clusters of released commits are upgraded node by node under load, and rolled back: `nox -s upgrade`.
+"""Clusters of released commits are upgraded node by node under load, and rolled back: `nox -t upgrade`.
 
 Nodes and clients are processes. The released ones run the code from git's history.
 """

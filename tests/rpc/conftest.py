@@ -22,7 +22,7 @@ from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import Stream
 from tests.rpc.web.hosting import hosted
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+pytestmark = pytest.mark.pypy
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 PATH = "/test.Echo/Call"

@@ -16,7 +16,6 @@ from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any
 
-import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.converters.actors import read_call, write_call
@@ -32,6 +31,7 @@ from orbit_proto.orbit.shared import (
     HealthServiceStub,
     NodeIdProto,
 )
+from tests import needs
 from tests.idle_time import idle_time
 
 ROOT = Path(__file__).parents[2]
@@ -168,7 +168,7 @@ def tell() -> Any:
         logging.disable(logging.NOTSET)
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_calls_mean_the_same_on_the_fast_paths_and_on_the_plain_ones() -> None:
     plain = subprocess.Popen([sys.executable, "-X", "orbit-plain", "-m", __name__], stdout=subprocess.PIPE, cwd=ROOT)
     fast = tell()

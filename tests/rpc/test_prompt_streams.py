@@ -15,8 +15,6 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_lite.rpc import Channel, Server
 
-pytestmark = pytest.mark.uvloop
-
 PATH = "/test.Stream/Call"
 SHAPE = Cardinality.STREAM_STREAM
 #: Rows of messages between two computations, by their sizes. The large ones do not fit into the system's buffer.

@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.uvloop]
+pytestmark = pytest.mark.pypy

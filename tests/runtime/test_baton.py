@@ -7,8 +7,9 @@ import time
 import pytest
 
 from orbit_lite._runtime.baton import in_place_of, is_borrowing, lend
+from tests import needs
 
-pytestmark = pytest.mark.fast_path
+pytestmark = needs.fast_paths
 
 
 @pytest.fixture

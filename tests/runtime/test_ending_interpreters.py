@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite import OrbitNode, actor
 
-pytestmark = [pytest.mark.newest, pytest.mark.slow]
+pytestmark = pytest.mark.slow
 
 
 @actor("Bell")

@@ -11,7 +11,7 @@ from orbit_lite import Channel, OrbitError, OrbitNode, Server
 from orbit_proto.orbit import lite
 from tests.runtime import started_parts
 
-pytestmark = [pytest.mark.pypy, pytest.mark.newest]
+pytestmark = pytest.mark.pypy
 
 
 def run(folder, *arguments, options=()):

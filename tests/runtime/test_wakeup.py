@@ -9,6 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -48,7 +49,7 @@ async def asleep() -> Sleeper:
     return sleeper
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_task_goes_on_at_once_as_itself() -> None:
     sleeper = await asleep()
     at_once: list[object] = []

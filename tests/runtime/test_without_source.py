@@ -5,11 +5,7 @@ import py_compile
 import subprocess
 import sys
 
-import pytest
-
 from orbit_lite._runtime import program
-
-pytestmark = pytest.mark.newest
 
 SHOP = """
 import asyncio, os

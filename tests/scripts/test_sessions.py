@@ -1,5 +1,6 @@
 """No test falls between the sessions of noxfile.py, whatever its markers are."""
 
+import json
 import os
 import re
 import runpy
@@ -45,10 +46,10 @@ def project(tmp_path):
     return tmp_path
 
 
-def write_test(file, *markers):
+def write_test(file, *markers, name="test"):
     file.parent.mkdir(exist_ok=True)
     decorators = "".join(f"@pytest.mark.{marker}\n" for marker in markers if marker)
-    file.write_text(f"import pytest\n{decorators}def test(): pass\n")
+    file.write_text(f"import pytest\n{decorators}def {name}(): pass\n")
 
 
 def collect(project, *arguments):
@@ -57,13 +58,13 @@ def collect(project, *arguments):
 
 
 def chosen_files(project, *arguments):
-    return re.findall(r"^tests/(\S+)\.py::test$", collect(project, *arguments).stdout, re.MULTILINE)
+    return re.findall(r"^tests/(\S+)\.py::test\w*$", collect(project, *arguments).stdout, re.MULTILINE)
 
 
-def pytest_arguments(function):
+def pytest_arguments(function, *variant):
     """Return what a session gives to pytest to run its tests."""
     session = mock.Mock(posargs=[], env={})
-    function(session)
+    function(session, *variant)
     commands = [call.args for call in session.run.call_args_list]
     (command,) = (words for words in commands if words[0] == "pytest" and "--collect-only" not in words)
     return command[1:]
@@ -71,55 +72,72 @@ def pytest_arguments(function):
 
 @pytest.mark.slow
 def test_each_test_belongs_to_exactly_one_session(sessions, project):
-    own = ("", "bench", "compat", "crash", "released", "upgrade")
-    names = []
-    kinds = (("", "quick"), ("", "smoke"), ("", "slow"), ("", "interop"))
-    for markers in (*product(*kinds, own), *product(*kinds, ("", "upgrade"), ("gate",))):
-        names.append("test_" + "_".join(markers))
-        write_test(project / "tests" / f"{names[-1]}.py", *markers)
+    names = ["compat/test_old", "release/test_surface"]
+    for name in names:
+        write_test(project / f"tests/{name}.py")
+    kinds = (("", "quick"), ("", "slow"), ("", "server"))
+    for markers in (*product(*kinds, ("", *ON_DEMAND, "upgrade")), *product(*kinds, ("", "upgrade"), ("gate",))):
+        names.append("scripts/test_" + "_".join(markers))
+        write_test(project / f"tests/{names[-1]}.py", *markers)
+    names.append("docs/test_pages")
+    write_test(project / "tests/docs/test_pages.py", "released", name="test_the_programs_of_a_release_still_run")
 
-    runs = Counter()
-    for name in ("tests", *IN_GATE, *IN_FULL, *ON_DEMAND):
-        runs.update(chosen_files(project, *pytest_arguments(sessions[name])))
+    runs = Counter(chosen_files(project, *pytest_arguments(sessions["tests"])))
+    for name in (*IN_GATE, *IN_FULL, *ON_DEMAND):
+        function = sessions["script" if name in ON_DEMAND else "suite"]
+        runs.update(chosen_files(project, *pytest_arguments(function, name)))
 
     assert runs == dict.fromkeys(names, 1)
 
 
-def run_gate(folder, failing="nothing"):
-    """Run .ci/run with a scripts/test that prints the names of its sessions, and fails for the session `failing`."""
-    for name in (".ci", "scripts"):
-        (folder / name).mkdir()
-    shutil.copy(ROOT / ".ci/run", folder / ".ci")
-    functions = 'actionlint() { :; }; use_faster_python_and_disk() { :; }; sessions() { ./scripts/test "$@"; }'
-    (folder / ".ci/prepare.sh").write_text(functions)
+def test_the_tests_that_sessions_name_exist(sessions):
+    constants = repr([value for name, value in sessions.items() if name.isupper() and name != "PROJECT"])
+    named = re.findall(r"(?<![=/])\btests/[\w/.*]+", constants)
+    assert named
+    assert [path for path in named if not (ROOT / path).exists()] == [], "correct these paths in noxfile.py"
+
+
+def run_ci(folder, *command, failing="nothing"):
+    """Run a script of .ci/ without installations. scripts/test only prints its tag, and fails for `failing`."""
+    shutil.copytree(ROOT / ".ci", folder / ".ci")
+    shutil.copy(ROOT / "pyproject.toml", folder)
+    with (folder / ".ci/prepare.sh").open("a") as functions:
+        functions.write("prepare() { :; }; from_apt() { :; }; actionlint() { :; }")
     script = folder / "scripts/test"
-    script.write_text(
-        f"#!/bin/sh\nfor name in ${{*:-default}}; do echo $name; [ $name != {failing} ] || exit 1; done\n"
-    )
+    script.parent.mkdir()
+    script.write_text(f'#!/bin/sh\nfor tag in default "$@"; do :; done; echo ran $tag; [ $tag != {failing} ]\n')
     script.chmod(0o755)
-    return subprocess.run(["bash", ".ci/run"], cwd=folder, capture_output=True, text=True, check=False)
+    done = subprocess.run(["bash", *command], cwd=folder, capture_output=True, text=True, check=False)
+    return done.returncode, re.findall(r"^ran (\w+)$", done.stdout, re.MULTILINE)
 
 
 @needs_bash
 @pytest.mark.parametrize("failing", ["default", "pypy_short", "short", "newest_short"])
 def test_the_gate_fails_with_any_session_and_shows_its_output(tmp_path, failing):
-    gate = run_gate(tmp_path, failing)
-    assert gate.returncode == 1
-    assert failing in gate.stdout.split()
+    status, shown = run_ci(tmp_path, ".ci/run", failing=failing)
+    assert status == 1
+    assert failing in shown
+
+
+@needs_bash
+@pytest.mark.parametrize("failing", ["network", "docs"])
+def test_a_full_run_goes_on_after_a_failed_part_and_fails(tmp_path, failing):
+    parts = ["docs", "loops", "network", "uvloop"]
+    status, shown = run_ci(tmp_path, ".ci/full", *parts, failing=failing)
+    assert (status, sorted(shown)) == (1, parts)
 
 
 @needs_bash
 def test_ci_calls_those_sessions(sessions, tmp_path):
-    gate = run_gate(tmp_path)
-    assert gate.returncode == 0
-    assert gate.stdout.split().count("default") == 1
+    gate_status, in_gate = run_ci(tmp_path / "gate", ".ci/run")
+    full_status, in_full = run_ci(tmp_path / "full", ".ci/full")
+    assert gate_status == full_status == 0
     assert f"tests-{sessions['RUNNING']}" in sessions["nox"].options.sessions
-    in_gate = set(gate.stdout.split()) - {"default", "--version"}
-    full = (ROOT / ".ci/full").read_text(encoding="utf-8")
-    in_full = set(re.search(r"^parts=\((.*)\)", full, re.MULTILINE)[1].split())
-    assert {*IN_GATE} <= in_gate <= sessions.keys()
-    assert {*IN_FULL, "interop", "scenarios"} <= in_full <= sessions.keys()
-    assert in_gate.isdisjoint(in_full)
+    assert {*IN_GATE, "default"} <= set(in_gate)
+    assert {*IN_FULL, "interop", "scenarios"} <= set(in_full)
+    called = sorted(tag for tag in in_gate + in_full if tag != "default")
+    listed = json.loads(subprocess.check_output([sys.executable, "-m", "nox", "--list", "--json", "-t", *called]))
+    assert sorted(tag for session in listed for tag in session["tags"]) == called
 
 
 @pytest.mark.usefixtures("sessions")
@@ -130,10 +148,10 @@ def test_uv_gets_the_lock_in_a_form_that_has_no_blanks():
 @pytest.mark.slow
 def test_a_folder_has_the_markers_of_its_conftest_and_other_files_are_not_imported(project):
     write_test(project / "tests/marked/test_inside.py")
-    (project / "tests/marked/conftest.py").write_text("import pytest\npytestmark = pytest.mark.plain\n")
+    (project / "tests/marked/conftest.py").write_text("import pytest\npytestmark = pytest.mark.pypy\n")
     (project / "tests/test_outside.py").write_text("raise ImportError")
-    assert chosen_files(project, "--files-with=plain", "-m", "plain") == ["marked/test_inside"]
-    assert collect(project, "--files-with=plain").returncode == pytest.ExitCode.OK
+    assert chosen_files(project, "--files-with=pypy", "-m", "pypy") == ["marked/test_inside"]
+    assert collect(project, "--files-with=pypy").returncode == pytest.ExitCode.OK
 
 
 @pytest.mark.slow

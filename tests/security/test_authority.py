@@ -19,7 +19,7 @@ from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile
 from tests import needs
 
-pytestmark = [pytest.mark.newest, pytest.mark.quick]
+pytestmark = pytest.mark.quick
 
 DAY = 86_400
 NODE = Identity("shop", "nödé 1", frozenset({Role.NODE, Role.VOTER}))

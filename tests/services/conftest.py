@@ -11,8 +11,6 @@ import pytest
 
 from orbit_lite.rpc import Channel, Server, ServerConfig
 
-pytestmark = [pytest.mark.plain, pytest.mark.uvloop]
-
 
 class Serve(Protocol):
     async def __call__(self, *services: Any, config: ServerConfig | None = None) -> Server: ...

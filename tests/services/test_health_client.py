@@ -154,7 +154,7 @@ async def test_watches_are_bounded_per_connection_and_one_that_goes_makes_room(s
             assert status == SERVING
 
 
-@pytest.mark.interop
+@pytest.mark.server
 async def test_grpcios_health_client_checks_and_watches(serve: Any) -> None:
     reason = "grpcio and its health package are not to be had here"
     grpc = pytest.importorskip("grpc", reason=reason)

@@ -226,7 +226,7 @@ def test_bad_descriptors_are_refused_at_once() -> None:
         reflection_services([], descriptors=[b"\x0a\x05\x0a"])
 
 
-@pytest.mark.interop
+@pytest.mark.server
 async def test_grpcios_reflection_client_reads_the_whole_catalogue(serve: Any) -> None:
     reason = "grpcio and its reflection package are not to be had here"
     grpc = pytest.importorskip("grpc", reason=reason)

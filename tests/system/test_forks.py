@@ -57,7 +57,6 @@ asyncio.run(main())
 
 @needs.fork
 @pytest.mark.pypy
-@pytest.mark.newest
 def test_a_forked_child_is_no_node(tmp_path):
     done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True)
     assert done.stdout.splitlines() == ["{-15} ACTIVE", "restarted beside 1"], done.stderr

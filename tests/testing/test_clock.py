@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop, run
 
-pytestmark = [pytest.mark.newest, pytest.mark.quick]
+pytestmark = pytest.mark.quick
 
 
 def loop() -> VirtualTimeLoop:

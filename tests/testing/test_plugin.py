@@ -7,10 +7,6 @@ import sys
 import textwrap
 from pathlib import Path
 
-import pytest
-
-pytestmark = pytest.mark.newest
-
 PROJECT = """
     import asyncio, socket
     from dataclasses import dataclass

@@ -14,8 +14,6 @@ from orbit_lite import ActorContext, IdempotencyKeyReused, actor, read_only
 from orbit_lite.testing import _threads, virtual_time
 from orbit_lite.testing.clock import Deadlock
 
-pytestmark = pytest.mark.newest
-
 
 @dataclass
 class Count:

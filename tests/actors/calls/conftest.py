@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.eager]
+pytestmark = pytest.mark.pypy

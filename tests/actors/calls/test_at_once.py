@@ -18,6 +18,7 @@ from orbit_lite.directory import Placement
 from orbit_lite.errors import InvocationFailed, OrbitError, OverloadedError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, Json, NodeId, PassOn
 from orbit_lite.testing.clock import VirtualTimeLoop
+from tests import needs
 
 OTHER = NodeId("node-2")
 MEMORY = 1 << 16
@@ -244,7 +245,7 @@ async def passed_on(system: ActorSystem, way: str, answers: list[str]) -> list[o
 
 
 @given(st.lists(st.sampled_from(ANSWERS), max_size=5))
-@pytest.mark.fast_path
+@needs.fast_paths
 def test_both_ways_pass_a_call_on_alike(
     durable_world: tuple[Callable[..., ActorSystem], object], answers: list[str]
 ) -> None:
@@ -271,7 +272,7 @@ async def worker(host: Callable[..., ActorSystem]) -> ActorSystem:
     return system
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_method_without_await_has_run_before_the_next_step(worker: ActorSystem) -> None:
     assert worker.run_at_once(ONE, "note", b"[1]") == "2"
 
@@ -293,7 +294,7 @@ async def test_a_draining_node_takes_no_call_at_once(worker: ActorSystem) -> Non
     assert worker.run_at_once(ONE, "note", b"[1]") is None
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_actors_leave_in_the_order_of_their_last_calls(host: Callable[..., ActorSystem]) -> None:
     system = host(Worker, config=ActorConfig(max_addressables=2))
     for key in ("one", "two"):
@@ -314,7 +315,7 @@ async def test_an_actor_whose_method_waits_leaves_its_place_to_nobody(host: Call
     assert await waiting == '"waited 3.0"'
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_call_that_runs_at_once_needs_none_of_the_memory_for_calls(host: Callable[..., ActorSystem]) -> None:
     system = host(Worker, config=ActorConfig(call_memory_bytes=MEMORY))
     await plain(system, "note", "[1]")
@@ -326,7 +327,7 @@ async def test_a_call_that_runs_at_once_needs_none_of_the_memory_for_calls(host:
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_forwarded_calls_hold_memory_until_their_answers_come(host: Callable[..., ActorSystem]) -> None:
     system = host(Worker, placement=Placement({"Worker": OTHER}), config=ActorConfig(call_memory_bytes=MEMORY))
 

@@ -11,6 +11,7 @@ from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite.actors import ActorConfig, ActorContext, ActorSystem, actor
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, LeaseExpired, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
+from tests import needs
 
 ME, OTHER = NodeId("node-1"), NodeId("node-2")
 ALICE = AddressableReference.of("Guest", "alice")
@@ -357,7 +358,7 @@ async def test_a_call_that_waited_when_the_lease_ended_may_be_retried(
         assert (cut.value.executed, cut.value.retryable) == (executed, True)
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_call_that_runs_at_once_tells_that_the_lease_ended_meanwhile(
     system: ActorSystem, agreement: Agreement
 ) -> None:

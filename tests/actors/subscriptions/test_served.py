@@ -166,7 +166,7 @@ async def test_a_node_drains_without_its_subscribers_and_a_client_waits_for_its_
                 await anext(client.events(lot, after=events.cursor))
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_node_without_subscriptions_is_named():
     async with Server([]) as server:
         await server.start("127.0.0.1", 0)

@@ -31,7 +31,7 @@ from orbit_lite.model import (
 )
 from orbit_lite.testing.simulation._kernel.process import repeatable
 
-pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.eager]
+pytestmark = pytest.mark.pypy
 
 _Result = TypeVar("_Result")
 

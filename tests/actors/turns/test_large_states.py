@@ -20,6 +20,7 @@ from orbit_lite._actors.turns.background import BackgroundTasks
 from orbit_lite._values.purity import is_pure
 from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests import needs
 
 pytestmark = pytest.mark.real_loop
 
@@ -168,7 +169,7 @@ async def test_so_does_a_change_that_looks_like_reading(state, body):
             await (await hosted(node, body, state)).run()
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 @pytest.mark.parametrize(
     ("body", "compares"),
     [
@@ -191,7 +192,7 @@ async def test_a_reader_converts_nothing(monkeypatch, body, compares):
         assert is_pure(method(body), snapshot_of(Room(), 100).classes) is not compares
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 @virtual_time
 async def test_models_and_attrs_classes_have_snapshots():
     pydantic, attrs = pytest.importorskip("pydantic"), pytest.importorskip("attrs")

@@ -12,7 +12,7 @@ from orbit_lite._actors.workers.exceptions import pack_error, unpack_error
 from orbit_lite._actors.workers.pickling import pack, unpack
 from tests.actors.workers.functions import Declined
 
-pytestmark = [pytest.mark.pypy, pytest.mark.newest]
+pytestmark = pytest.mark.pypy
 
 
 def local_error():

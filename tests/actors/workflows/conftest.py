@@ -9,8 +9,6 @@ from orbit_lite import DurableList, actor, blocking, read_only, workflow
 from orbit_lite.testing import MemoryCluster, MemoryNode
 from tests.actors.test_changed_classes import findings_of
 
-pytestmark = pytest.mark.newest
-
 
 class Declined(Exception):
     def __init__(self, reason, cents=0):

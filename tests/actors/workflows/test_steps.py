@@ -12,7 +12,7 @@ import pytest
 from orbit_lite import InvocationFailed, SerializationError, step_key
 from orbit_lite.testing import virtual_time
 
-pytestmark = [pytest.mark.real_loop, pytest.mark.plain, pytest.mark.eager, pytest.mark.quick]
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 
 @virtual_time

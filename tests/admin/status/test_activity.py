@@ -11,8 +11,6 @@ from orbit_lite.services import ActivityClient, ActivityService, NodeActivity
 from orbit_lite.telemetry.activity import ActiveMethod, ActiveSecond
 from orbit_proto.orbit import lite
 
-pytestmark = pytest.mark.plain
-
 TOLD = NodeActivity(
     now=1_000.5,
     seconds=(ActiveSecond(1_000, 1, {250: 3}), ActiveSecond(1_001)),

@@ -20,11 +20,14 @@ Orbit = Callable[..., Any]
 Start = Callable[..., Any]
 
 
-@pytest.mark.smoke
 @pytest.mark.slow
 @pytest.mark.timeout(300)  # it waits for what happens, not for a time
 @pytest.mark.parametrize(
-    "directory", ["raft", *(pytest.param(server, marks=pytest.mark.crash) for server in ("etcd", "postgresql"))]
+    "directory",
+    [
+        pytest.param("raft", marks=[pytest.mark.quick, pytest.mark.gate]),
+        *(pytest.param(server, marks=pytest.mark.crash) for server in ("etcd", "postgresql")),
+    ],
 )
 def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(
     orbit: Orbit, tmp_path: Path, directory: str, request: pytest.FixtureRequest

@@ -45,7 +45,7 @@ else:  # the folders of tests are no packages
     _spec.loader.exec_module(js)
 
 pytestmark = [
-    pytest.mark.interop,
+    pytest.mark.server,
     pytest.mark.skipif(js.missing() is not None, reason=str(js.missing())),
 ]
 

@@ -16,7 +16,7 @@ from orbit_lite.services import OrbitConnectionService, OrbitHealthService, Orbi
 from orbit_lite.storage import MemoryLogStore
 
 # The first test waits for the build.
-pytestmark = [pytest.mark.interop, pytest.mark.toolchain, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.server, pytest.mark.timeout(1200)]
 
 HERE = Path(__file__).parent
 BUILT = HERE.parents[2] / ".cache" / "tonic"

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.interop, pytest.mark.toolchain, pytest.mark.timeout(900)]  # the first test waits for a build
+pytestmark = [pytest.mark.server, pytest.mark.timeout(900)]  # the first test waits for a build
 
 HERE = Path(__file__).parent
 CACHE = HERE.parents[2] / ".cache"

@@ -17,7 +17,7 @@ import pytest
 from benchmarks.browser import CHROMIUM, Browser
 from tests import needs
 
-pytestmark = [pytest.mark.interop, pytest.mark.toolchain, pytest.mark.timeout(600), needs.shell]
+pytestmark = [pytest.mark.server, pytest.mark.timeout(600), needs.shell]
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]

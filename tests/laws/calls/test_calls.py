@@ -1,7 +1,7 @@
 """The laws of calls hold for each client in each situation.
 
 docs/reference/grpc.md states them under "Event loops and interpreters", with the reason for each skipped cell.
-`nox -s loops` installs the libraries of all loops. The table uses only the network layer, and uvicorn.
+`nox -t loops` installs the libraries of all loops. The table uses only the network layer, and uvicorn.
 """
 
 import multiprocessing

@@ -17,7 +17,7 @@ from orbit_lite import NodeId
 from orbit_lite.raft import PreVoteRequest, WipedNode
 from tests.laws.members.cluster import Cluster
 
-pytestmark = [pytest.mark.pypy, pytest.mark.idle_time]
+pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
 
 
 async def perform(cluster, steps):

@@ -7,6 +7,7 @@ from itertools import count, product
 
 import pytest
 
+from tests import needs
 from tests.laws.serving.apps.probe import Note
 from tests.laws.serving.callers import UNARY, Cell, http_request
 
@@ -110,7 +111,7 @@ async def test_a_caller_that_leaves_cancels_a_guard_and_no_handler_runs(cell, se
     assert events_of(served, call_id) == ["waits", "cancelled"]
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 @pytest.mark.parametrize("form", DECIDING + GENERATORS)
 async def test_no_shortcut_passes_a_guard(served, way, form):
     if way in ("uvicorn", "grpclib"):

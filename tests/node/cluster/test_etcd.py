@@ -157,7 +157,8 @@ async def test_a_paused_node_keeps_its_lease_until_another_registers(cluster: Cl
     assert node.directory.permit() is None
 
 
-@pytest.mark.smoke
+@pytest.mark.quick
+@pytest.mark.gate
 async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
     cluster: Cluster, authority: Any, database_url: str
 ) -> None:

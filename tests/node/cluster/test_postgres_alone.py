@@ -51,7 +51,8 @@ async def test_a_node_without_its_database_is_not_ready_and_says_why():
         assert node.readiness().is_live
 
 
-@pytest.mark.smoke
+@pytest.mark.quick
+@pytest.mark.gate
 async def test_all_nodes_are_replaced_behind_pgbouncer_with_tls_and_no_transfer_fails(start, postgres, authority):
     async def deploy(name):
         issued = authority.issue(f"orbit://default/{name}?roles=node")

@@ -65,7 +65,7 @@ async def status_of(node):
 
 
 @pytest.mark.slow
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_learner_without_the_state_is_reported_and_holds_back_only_a_lone_partner(tmp_path):
     async with AsyncExitStack() as stack:
 

@@ -46,7 +46,7 @@ from tests.rpc.web.hosting import both_carriers
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
 
-pytestmark = [pytest.mark.eager, pytest.mark.quick]
+pytestmark = pytest.mark.quick
 
 Serve = Callable[..., Awaitable["Served"]]
 Script = Callable[["RawPeer"], Awaitable[None]]
@@ -492,7 +492,7 @@ async def test_a_lost_connection_keeps_none_of_the_calls_that_it_ended(raw_serve
 
 
 @pytest.mark.parametrize("kind", ["silent", "drip", "window"])
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_deadline_ends_the_call_whatever_the_server_does(raw_server: RawServer, kind: str) -> None:
     reset: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
@@ -524,7 +524,7 @@ async def test_without_time_left_nothing_is_sent(raw_server: RawServer) -> None:
     assert not channel.is_connected
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_deadline_covers_the_dial(raw_server: RawServer) -> None:
     async def script(peer: RawPeer) -> None:
         await peer.reader.read()  # takes the connection and never says anything
@@ -548,7 +548,7 @@ async def test_tonics_text_for_an_expired_deadline_is_understood(raw_server: Raw
             await call.recv_message()
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_complete_answer_outlives_the_deadline(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
         for _ in range(3):

@@ -28,8 +28,8 @@ def slow_lookups(seconds, *failures):
     return asked
 
 
-@pytest.mark.idle_time
-@pytest.mark.no_uvloop
+@pytest.mark.usefixtures("idle_time")
+@needs.asyncio_loop
 @pytest.mark.parametrize("is_balanced", [False, True])
 async def test_a_name_whose_lookups_outlast_a_dial_connects_on_a_retry(is_balanced):
     config = TransportConfig(connect_timeout=0.2, retry_backoff_initial=0.2)

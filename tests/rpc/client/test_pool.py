@@ -34,6 +34,7 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.link.connection import Connection
+from tests import needs
 
 URL = "http://10.0.0.1:1"
 PATH = "/test.Echo/Call"
@@ -454,7 +455,7 @@ async def test_a_saturated_connection_is_joined_by_others_up_to_the_maximum_and_
     assert ends.pool.stats.endpoints[0].dials == 3
 
 
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 async def test_many_calls_at_once_on_a_cold_pool_use_all_connections(loop: Any) -> None:
     served: dict[int, int] = {}
 
@@ -573,7 +574,7 @@ async def test_a_pool_reports_its_reserved_connections_and_drops_those_of_refuse
     assert list(ends.pool.samples()) == []
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_cancelled_call_is_no_error_of_the_endpoint_and_frees_its_place(loop: Any) -> None:
     async def hang(stream: Any) -> None:
         await stream.recv_message()

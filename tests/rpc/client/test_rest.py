@@ -21,6 +21,7 @@ from orbit_lite.rpc.link._catch_up import BUSY_REST
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.sockets import count_unread, has_unread
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
+from tests import needs
 
 PEM = Path(__file__).parents[1] / "localhost.pem"
 PATH = "/test.Echo/Call"
@@ -178,7 +179,7 @@ async def fall_behind(connection):
     time.sleep(BUSY_REST + 0.02)  # noqa: ASYNC251
 
 
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 @pytest.mark.skipif(not FAST, reason="without fast paths, every call opens a stream")
 async def test_calls_that_waited_for_unread_data_take_the_fast_path_in_order(peer, client, monkeypatch):
     channel, connection = client
@@ -189,7 +190,7 @@ async def test_calls_that_waited_for_unread_data_take_the_fast_path_in_order(pee
     assert peer.heard == texts
 
 
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 async def test_a_call_that_expires_or_is_cancelled_while_data_is_unread_is_not_sent(peer, client):
     channel, connection = client
 
@@ -208,7 +209,7 @@ async def test_a_call_that_expires_or_is_cancelled_while_data_is_unread_is_not_s
     assert peer.heard == ["hello"]
 
 
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 async def test_the_deadline_ends_a_wait_for_unread_data(peer, client):
     channel, connection = client
     connection.outbox.transport.pause_reading()
@@ -218,7 +219,7 @@ async def test_the_deadline_ends_a_wait_for_unread_data(peer, client):
     assert caught.value.executed is Executed.NO
 
 
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 async def test_a_long_burst_notices_a_goaway_and_sends_each_request_as_it_was(peer, client, monkeypatch):
     channel, connection = client
     loop = asyncio.get_running_loop()

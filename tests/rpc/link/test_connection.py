@@ -21,6 +21,7 @@ from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.wire.metadata import Headers
 from orbit_lite.rpc.wire.status import ErrorCode
+from tests import needs
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import Pair
@@ -72,7 +73,7 @@ async def test_streams_above_the_peers_limit_wait_in_order(pair: MakePair) -> No
     assert opened == [1, 2]
 
 
-@pytest.mark.parametrize("is_whole", [False, pytest.param(True, marks=pytest.mark.fast_path)])
+@pytest.mark.parametrize("is_whole", [False, pytest.param(True, marks=needs.fast_paths)])
 async def test_a_request_that_is_reset_in_the_same_read_starts_nothing(pair: MakePair, is_whole: bool) -> None:
     joined = await pair(max_streams=1)
     for _ in range(3):  # header blocks that are known take a shorter way
@@ -305,7 +306,7 @@ async def test_an_http_1_server_is_recognised(pair: MakePair, give: Give) -> Non
         await fresh.wait_ready()
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_silent_peer_is_given_up(pair: MakePair) -> None:
     joined = await pair(client_options={"keep_alive_interval": 0.01, "keep_alive_timeout": 0.01})
     ours = await joined.client.open_stream(request)
@@ -373,8 +374,8 @@ class Nowhere(asyncio.Transport):
     abort = close
 
 
-@pytest.mark.no_uvloop
-@pytest.mark.fast_path
+@needs.asyncio_loop
+@needs.fast_paths
 async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) -> None:
     """It shares tables and timers with others. Among many connections, what other threads allocate weighs little."""
     tracemalloc = pytest.importorskip("tracemalloc", reason="PyPy does not trace its memory")
@@ -435,7 +436,7 @@ async def test_a_stream_that_breaks_a_rule_is_reset_with_the_reason(pair: MakePa
         await stream.wait_head()
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_whole_request_does_not_take_the_place_of_a_call_that_has_waited(pair: MakePair) -> None:
     joined = await pair(max_streams=1)
     first = await joined.client.open_stream(request)
@@ -458,7 +459,7 @@ async def test_a_server_that_complains_welcomes_no_new_connection(pair: MakePair
     assert joined.client.ended_well is is_welcome
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_the_server_learns_that_a_whole_request_has_expired(pair: MakePair) -> None:
     joined = await pair()
     exchange = joined.client.open_at_once(REQUEST, b"12345", inf, 100)

@@ -17,9 +17,10 @@ from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import PREFIX
+from tests import needs
 from tests.rpc.conftest import PATH, RawPeer
 
-pytestmark = pytest.mark.fast_path
+pytestmark = needs.fast_paths
 
 HEAD = [(":status", "200"), ("content-type", "application/grpc")]
 OK = [("grpc-status", "0")]

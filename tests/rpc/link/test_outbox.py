@@ -6,7 +6,7 @@ import asyncio
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-import pytest
+from tests import needs
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import Pair
@@ -29,7 +29,7 @@ async def leaves_at_once(joined: Pair, calls: int) -> bool:
     return has_left
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_the_first_call_of_a_burst_waits_for_the_others_while_bursts_keep_coming(pair: Any) -> None:
     joined = await pair()
     bursts = [1, 1, 4, 4, 4, 1, 1]

@@ -12,6 +12,7 @@ import pytest
 from orbit_lite.rpc.link.stream import BURST, ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.wire.metadata import Headers
 from orbit_lite.rpc.wire.status import ErrorCode
+from tests import needs
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import Pair
@@ -158,7 +159,7 @@ async def test_what_has_come_is_read_in_one_piece_if_it_is_not_too_much(pair: Ma
     assert theirs.h2.unreturned == 90_301
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_ends(pair: MakePair) -> None:
     joined, ours, theirs = await opened(pair)
     written = [len(joined.to_server.written)]
@@ -173,7 +174,7 @@ async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_e
     assert await theirs.read() == b"x" * 4000
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_large_messages_do_not_pile_up_until_the_turn_ends(pair: MakePair) -> None:
     joined, ours, _ = await opened(pair)
     for _ in range(BURST):
@@ -181,7 +182,7 @@ async def test_large_messages_do_not_pile_up_until_the_turn_ends(pair: MakePair)
         assert joined.client.h2.output_size < 64 * 1024
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_nothing_is_sent_at_once_where_something_would_have_to_wait(pair: MakePair) -> None:
     joined, ours, theirs = await opened(pair)
     joined.client.pause_writing()

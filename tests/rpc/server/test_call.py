@@ -29,6 +29,7 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.rpc.link.stream import BURST
 from orbit_lite.telemetry.metrics import BATCH
+from tests import needs
 from tests.rpc.web.hosting import both_carriers
 
 if TYPE_CHECKING:
@@ -324,7 +325,7 @@ async def test_metadata_after_the_reply_is_too_late(serve: Serve) -> None:
     assert told == ["initial metadata was sent already"]
 
 
-@pytest.mark.fast_path  # on the plain path, a cancelled timer keeps the call until asyncio drops the timer
+@needs.fast_paths  # on the plain path, a cancelled timer keeps the call until asyncio drops the timer
 async def test_a_call_is_forgotten_though_what_it_called_has_left_timers_and_a_connection(serve: Serve) -> None:
     seen: list[weakref.ref[Any]] = []
 

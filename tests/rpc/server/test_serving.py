@@ -49,7 +49,7 @@ from tests.rpc.web.hosting import both_carriers
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
 
-pytestmark = [pytest.mark.eager, pytest.mark.quick]
+pytestmark = pytest.mark.quick
 
 Serve = Callable[..., Awaitable["Served"]]
 RawClient = Callable[..., Awaitable["RawPeer"]]
@@ -845,7 +845,7 @@ def test_a_method_is_served_by_one_handler() -> None:
     assert Server([]).port is None
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 @both_carriers
 async def test_a_deadline_passes_on_to_the_calls_of_a_handler(serve: Serve) -> None:
     inner = await serve(hang)

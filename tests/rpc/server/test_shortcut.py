@@ -26,12 +26,13 @@ from orbit_lite.rpc.server import shortcut
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.framing import PREFIX
 from orbit_lite.telemetry.metrics import BATCH
+from tests import needs
 from tests.rpc.conftest import RawPeer, close
 
 if TYPE_CHECKING:
     from orbit_lite.rpc import Deadline
 
-pytestmark = [pytest.mark.fast_path, pytest.mark.eager]
+pytestmark = needs.fast_paths
 
 PATH = "/test.Wishes/Grant"
 LIMIT = 30_000

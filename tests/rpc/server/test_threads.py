@@ -33,7 +33,7 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.server._threads import pool
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 
-pytestmark = [pytest.mark.pypy, pytest.mark.eager]
+pytestmark = pytest.mark.pypy
 
 PATH = "/test.Service/Method"
 UNARY = Cardinality.UNARY_UNARY

@@ -240,7 +240,7 @@ async def test_unfinished_requests_stay_within_the_budget(kind, path):
     await until(lambda: app._load.size == app.in_flight == 0)
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_body_without_a_length_earns_time_while_it_arrives():
     request = Scripted(AsgiServer([Shop()], config=ServerConfig(receive_timeout=0.1)), PROTO, CALL)
     for _ in range(10):

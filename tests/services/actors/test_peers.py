@@ -150,7 +150,7 @@ async def test_forwarded_calls_do_not_go_to_a_forgotten_node(
         await peers.pass_on(PEER, call, attempts=1, timeout=30.0)
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_message_that_is_passed_on_without_a_limit_has_the_nodes(cluster: Cluster) -> None:
     """Orbit-RS's messages carry no time limit."""
     await cluster.add(PEER)

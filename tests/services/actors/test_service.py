@@ -34,6 +34,7 @@ from orbit_lite.rpc import (
 from orbit_lite.services import ActorsService
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_proto.orbit import lite
+from tests import needs
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -159,7 +160,7 @@ class Eager(Host):
         return '"done"'
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> None:
     def allow(actor: str, method: str) -> None:
         if (actor, method) == ("Here", "secret"):
@@ -174,7 +175,7 @@ async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> Non
     assert await call(channel, "echo") == '"done"'
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_a_draining_node_refuses_calls_that_would_begin_at_once(connect: Any) -> None:
     host = Eager()
     channel = await connect(service := ActorsService(HERE, host, host))
@@ -186,7 +187,7 @@ async def test_a_draining_node_refuses_calls_that_would_begin_at_once(connect: A
             await call(channel, "echo")
 
 
-@pytest.mark.fast_path
+@needs.fast_paths
 async def test_an_error_of_a_call_that_began_at_once_says_whether_it_ran(connect: Any) -> None:
     class Failing(Host):
         def run_at_once(self, *_: object) -> None:

@@ -301,7 +301,7 @@ async def test_answers_without_a_request_are_dropped() -> None:
 # ---------------------------------------------------------------- callers that leave
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_caller_out_of_time_leaves_and_its_late_answer_is_dropped() -> None:
     stream, _, line = await open_stream()
     error = await failure(start(stream, "slow", timeout=0.01))
@@ -313,7 +313,7 @@ async def test_a_caller_out_of_time_leaves_and_its_late_answer_is_dropped() -> N
     await stream.close()
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_call_that_is_out_of_time_before_it_is_sent_did_not_run() -> None:
     stream, _, _line = await open_stream(max_in_flight=1)
     first = start(stream)

@@ -26,7 +26,7 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.network import MemoryNetwork
 from orbit_proto.orbit import lite
 
-pytestmark = [pytest.mark.quick, pytest.mark.idle_time]
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time")]
 
 A, B, NEW = NodeId("a"), NodeId("b"), NodeId("new")
 ADDRESS = "http://new:1"

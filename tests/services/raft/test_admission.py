@@ -31,7 +31,7 @@ from orbit_lite.services.raft.links import who_is_at
 from orbit_lite.storage import MemoryLogStore
 from relay import Relay
 
-pytestmark = pytest.mark.idle_time
+pytestmark = pytest.mark.usefixtures("idle_time")
 
 CONFIG = RaftConfig(election_timeout_min=0.2, election_timeout_max=0.4, heartbeat_interval=0.03)
 NOWHERE = "http://127.0.0.1:1"

@@ -18,8 +18,9 @@ from orbit_lite.services.raft import _silence
 from orbit_lite.services.raft.links import Purpose
 from orbit_lite.storage import MemoryLogStore
 from relay import Relay
+from tests import needs
 
-pytestmark = [pytest.mark.idle_time, pytest.mark.no_uvloop]
+pytestmark = [pytest.mark.usefixtures("idle_time"), needs.asyncio_loop]
 
 RATE = 100_000
 #: It takes longer than an election timeout, the transport's timeout, and the silence that a connection may have.

@@ -19,7 +19,7 @@ from orbit_proto.orbit import lite
 from tests.raft.test_consensus import CONFIG, Ledger
 from tests.raft.test_transfer import Book, File
 
-pytestmark = pytest.mark.idle_time
+pytestmark = pytest.mark.usefixtures("idle_time")
 
 A, B, C = NAMES = [NodeId(name) for name in "abc"]
 

@@ -451,7 +451,7 @@ class Member3:
         self.store.close()
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_three_nodes_elect_replicate_survive_a_loss_and_refuse_a_wiped_one(tmp_path: Path) -> None:
     names = [NodeId(f"n{number}") for number in range(3)]
     members = {name: Member3(name, names, tmp_path / name.key) for name in names}
@@ -488,7 +488,7 @@ async def test_three_nodes_elect_replicate_survive_a_loss_and_refuse_a_wiped_one
 
 
 @pytest.mark.parametrize("made", ["before its last start", "since its last start"])
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_node_on_an_older_copy_of_its_store_is_refused_and_says_so(tmp_path: Path, made: str) -> None:
     """A restored disk image: the leader must not count it with entries that it no longer has."""
     names = [NodeId(f"n{number}") for number in range(3)]
@@ -560,7 +560,7 @@ async def say_everything(address: str, to: NodeId, speaker: NodeId, metadata: di
     return answers
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_stranger_changes_neither_leader_nor_term_nor_members_of_a_cluster(tmp_path: Path) -> None:
     names = [NodeId(f"n{number}") for number in range(3)]
     members = {name: Member3(name, names, tmp_path / name.key) for name in names}

@@ -410,7 +410,7 @@ async def attending(url: str, stack: AsyncExitStack) -> tuple[lite.TransactionsS
     return stub, (await anext(replies)).client
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_no_client_locks_an_actor_for_good(bank: Bank, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordination, "_SILENCE", 0.0)
     monkeypatch.setattr(coordination, "_LOOK", 0.01)

@@ -309,7 +309,7 @@ async def test_targets_and_nodes_that_nobody_knows_are_typed_errors(
 
 
 @pytest.mark.parametrize("silent", [A, NodeId("n1")])
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_the_time_limit_holds_while_a_target_is_resolved(
     sender: GrpcTransactionMessageSender, directory: Directory, silent: object
 ) -> None:
@@ -516,7 +516,7 @@ class SlowParticipant(Participant):
 
 
 @pytest.mark.parametrize("targets", [[B], [A, B, C]])
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_a_message_whose_handler_outlasts_an_attempt_is_sent_again_and_handled_once(
     directory: Directory, serve: Any, targets: list[AddressableReference]
 ) -> None:

@@ -12,8 +12,6 @@ from orbit_lite._actors.threads import pool
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, virtual_time
 
-pytestmark = pytest.mark.newest
-
 #: Twice the default `lease_duration`.
 #: The seconds that the manual names for a silent runner.
 PATIENCE = 30

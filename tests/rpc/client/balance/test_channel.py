@@ -46,6 +46,7 @@ from orbit_lite.rpc.wire.overload import shed_reply
 from orbit_lite.services import GrpcHealthService, HealthState
 from orbit_lite.services.health import ServingStatus
 from orbit_lite.testing.clock import virtual_time
+from tests import needs
 
 PATH = "/test.Who/UNARY_UNARY"
 NOBODY = "127.0.0.1:1"
@@ -138,7 +139,7 @@ async def test_no_call_waits_out_the_dial_of_a_silent_endpoint(start: Any, monke
             assert await who(BalancedChannel(urls, pool=pool), 3) == "aaa"
 
 
-@pytest.mark.idle_time
+@pytest.mark.usefixtures("idle_time")
 async def test_an_ejected_endpoint_is_taken_back_when_it_answers_its_probe(start: Any) -> None:
     a, b = await start("a"), await start("b")
     a.error = DrainingError("later")
@@ -287,7 +288,7 @@ async def test_a_resolver_may_be_a_plain_function_and_give_one_address(start: An
         assert await who(channel) == "a"
 
 
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 async def test_tls_verifies_the_dns_name_not_its_address(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     look_up = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: look_up("127.0.0.1", *rest))

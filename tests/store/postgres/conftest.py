@@ -1,5 +1,0 @@
-"""The markers of all tests in this folder."""
-
-import pytest
-
-pytestmark = pytest.mark.subclassed
