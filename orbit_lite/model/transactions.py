@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import enum
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import ClassVar, TypeAlias
+from datetime import timedelta
+from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model.identifiers import AddressableReference, TransactionId
@@ -86,7 +88,8 @@ class Prepare:
     """Coordinator → participant: can you commit these operations?
 
     Attributes:
-        timeout: seconds, not negative, with millisecond precision.
+        operations: what the participant is to do. A list becomes a tuple.
+        timeout: seconds, not negative, with millisecond precision. A `timedelta` becomes its seconds.
     """
 
     kind: ClassVar[str] = "prepare"
@@ -94,7 +97,18 @@ class Prepare:
     operations: tuple[TransactionOperation, ...]
     timeout: float
 
+    if TYPE_CHECKING:  # the arguments have wider types than the attributes
+
+        def __init__(
+            self, transaction_id: TransactionId, operations: Iterable[TransactionOperation], timeout: float | timedelta
+        ) -> None: ...
+
     def __post_init__(self) -> None:
+        if type(self.operations) is not tuple:
+            object.__setattr__(self, "operations", tuple(self.operations))
+        timeout: object = self.timeout
+        if isinstance(timeout, timedelta):
+            object.__setattr__(self, "timeout", timeout.total_seconds())
         if not (math.isfinite(self.timeout) and 0 <= self.timeout < 2**53 / 1000):
             raise ParseError(f"timeout {self.timeout}: must be seconds, finite and not negative")
 

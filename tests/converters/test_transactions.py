@@ -121,6 +121,13 @@ def test_times_are_milliseconds() -> None:
     assert TransactionMessageConverter.to_proto(Prepare(ID, (), 2.5)).prepare.timeout_ms == 2500
 
 
+def test_a_prepare_with_a_list_and_a_timedelta_equals_itself_after_a_round_trip():
+    operation = TransactionOperation("1", ACTOR, "debit", 1)
+    message = Prepare(ID, [operation], timedelta(milliseconds=2500))
+    assert message == Prepare(ID, (operation,), 2.5)
+    assert TransactionMessageConverter.from_proto(TransactionMessageConverter.to_proto(message)) == message
+
+
 # Timeouts
 
 

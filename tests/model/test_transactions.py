@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -27,7 +27,7 @@ def test_a_preparation_has_a_time_limit(timeout: float) -> None:
     assert Prepare(TRANSACTION, (), timeout).timeout == timeout
 
 
-@pytest.mark.parametrize("timeout", [-0.001, float("nan"), float("inf"), 2.0**53])
+@pytest.mark.parametrize("timeout", [-0.001, float("nan"), float("inf"), 2.0**53, timedelta(seconds=-1), timedelta.max])
 def test_a_time_limit_that_the_wire_cannot_carry_is_refused(timeout: float) -> None:
     with pytest.raises(ParseError, match=r"timeout .*: must be seconds, finite and not negative"):
         Prepare(TRANSACTION, (), timeout)
