@@ -137,7 +137,7 @@ def setting_meaning(setting: Setting) -> str:
     return " ".join(docstrings(class_at(holder))[name].split()).replace("None", none).replace("|", "\\|")
 
 
-def docstrings(cls: type[Config]) -> dict[str, str]:
+def docstrings(cls: type) -> dict[str, str]:
     """Return the text below each field of a class."""
     (definition,) = ast.parse(inspect.getsource(cls)).body
     assert isinstance(definition, ast.ClassDef)  # noqa: S101  (for mypy)

@@ -36,6 +36,7 @@ import click
 from orbit_lite._compat.relocated import old_places
 from orbit_lite.cli.main import cli
 from orbit_lite.node import load_config
+from reference import docstrings
 
 ROOT = Path(__file__).parents[1]
 RECORDS = ROOT / "tests" / "release" / "surface"
@@ -384,7 +385,9 @@ def is_member_described(path: str, pages: list[str]) -> bool:
     cls, value = pkgutil.resolve_name(owner), inspect.getattr_static(pkgutil.resolve_name(owner), name, None)
     has_text = isinstance(value, FunctionType | property | classmethod | staticmethod) and inspect.getdoc(value)
     is_on_site = f"reference/python/{owner.rpartition('.')[0]}.md" in SITE.read_text(encoding="utf-8")
-    return is_on_site and bool(has_text or re.search(rf"\b{name}[:,]", cls.__doc__ or ""))
+    is_listed = re.search(rf"\b{name}[:,]", cls.__doc__ or "")
+    declaring = (base for base in cls.__mro__ if name in inspect.get_annotations(base))
+    return is_on_site and bool(has_text or is_listed or any(name in docstrings(base) for base in declaring))
 
 
 def undescribed(facts: set[Fact], released: set[Fact], pages: list[str]) -> list[str]:

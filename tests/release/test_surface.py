@@ -25,7 +25,16 @@ RELEASED = surface.read_records(surface.RECORDS)
 
 
 def test_every_release_is_kept_and_every_new_name_has_a_page():
-    assert surface.check(surface.RECORDS, PAGES) == []
+    problems = surface.check(surface.RECORDS, PAGES)
+    assert not problems, "\n".join(problems)
+
+
+# The other tests check the checker. Each looks only at what it has planted, so a real problem fails just the first.
+
+
+def test_the_docstring_below_a_field_describes_it():
+    assert surface.is_member_described("orbit_lite.rpc.ConnectionStats.created_at", [])
+    assert not surface.is_member_described("orbit_lite.rpc.ConnectionStats.burnished", [])
 
 
 def problems_with(subject):
@@ -115,7 +124,7 @@ def test_new_names_fail_until_a_page_describes_them(monkeypatch, tmp_path):
     monkeypatch.setattr(orbit_lite.rpc, "GADGET", 1, raising=False)
     monkeypatch.setattr(Channel, "polish", lambda self: None, raising=False)
     importlib.invalidate_caches()
-    facts = {fact for fact in surface.python_facts(PAGES) if ".rpc." in fact.subject or ".Channel." in fact.subject}
+    facts = {fact for fact in surface.python_facts(PAGES) if re.search("(?i)gadget|gizmo|polish", fact.subject)}
     assert surface.undescribed(facts, RELEASED, PAGES) == [
         "call orbit_lite.Channel.polish",
         "file orbit_lite.rpc.gadgets",
@@ -197,7 +206,8 @@ def with_keyword(function, name):
 
 @pytest.mark.usefixtures("new_members")
 def test_a_new_member_needs_a_page_only_if_a_class_for_users_has_it():
-    assert [problem.splitlines()[0] for problem in surface.check(surface.RECORDS, PAGES)] == [
+    problems = surface.check(surface.RECORDS, PAGES)
+    assert [problem.splitlines()[0] for problem in problems if re.search(r"burnish|\.Journal\b", problem)] == [
         "call orbit_lite.Channel.burnish",
         "call orbit_lite.codec.generated.ServiceBase.burnish",
     ]
@@ -223,7 +233,7 @@ def test_an_internal_class_keeps_its_released_members_and_parameters(monkeypatch
 
     monkeypatch.setattr(Journal, "recorded", recorded)
     monkeypatch.delattr(Journal, "commit")
-    assert [problem.split(":")[0] for problem in surface.check(surface.RECORDS, PAGES)] == [
+    assert [problem.split(":")[0] for problem in surface.check(surface.RECORDS, PAGES) if ".Journal." in problem] == [
         "call orbit_lite.records.Journal.commit",
         "call orbit_lite.records.Journal.recorded",
     ]
