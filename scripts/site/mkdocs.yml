@@ -176,6 +176,9 @@ nav:
       - Security: explanation/security.md
   - Contributing:
       - Contributing: contributing/README.md
+      - Recipes: contributing/recipes.md
+      - Write tests: contributing/tests.md
+      - Checks: contributing/checks.md
       - Architecture: contributing/architecture.md
       - Simulators: contributing/simulation.md
       - Performance: contributing/performance.md

@@ -11,6 +11,7 @@ import ast
 import asyncio
 import inspect
 import io
+import json
 import os
 import re
 import select
@@ -344,10 +345,12 @@ def _demo(words: Sequence[str]) -> list[str]:
 
 
 def _checks(words: Sequence[str]) -> list[str]:
-    """Let nox only list the sessions, which fails if they do not exist."""
+    """Check that nox has the sessions or tags."""
     pytest.importorskip("nox")
-    arguments = takewhile(lambda word: word not in ("--", "&&"), words[1:])
-    return [sys.executable, "-m", "nox", "--noxfile", str(ROOT / "noxfile.py"), "--list", *arguments]
+    arguments = list(takewhile(lambda word: word not in ("--", "&&"), words[1:]))
+    listed = subprocess.check_output([sys.executable, "-m", "nox", "--list", "--json", *arguments], cwd=ROOT)
+    assert len(json.loads(listed)) >= sum(not word.startswith("-") for word in arguments), words
+    return ["true"]
 
 
 def _uv(words: Sequence[str]) -> list[str]:
