@@ -127,7 +127,8 @@ def demo(
             await stack.enter_async_context(cluster)
             leader = await cluster.leader()
             how = f"without TLS (for that, {SIGNING_ADVICE})" if cluster.cluster_file is None else "with TLS"
-            progress.say(f"{nodes} nodes run {how}, {leader.name} leads")
+            running = "1 node runs" if nodes == 1 else f"{nodes} nodes run"
+            progress.say(f"{running} {how}, {leader.name} leads")
             if shards > 1:
                 progress.say(f"Each node has {shards} shards")
             progress.say(f"Watch them: {cluster.safest(leader).page}")

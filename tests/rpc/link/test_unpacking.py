@@ -13,6 +13,17 @@ from orbit_lite.rpc.link.unpacking import TURN, Unpacker
 BOMB = gzip.compress(bytes(TURN), 9)  # 282 bytes
 
 
+async def promptly(unpacking):
+    """Return the result, which must come within a few turns of the loop."""
+    task = asyncio.create_task(unpacking)
+    for _ in range(20):
+        await asyncio.sleep(0)
+        if task.done():
+            return task.result()
+    task.cancel()
+    pytest.fail("the message still waits after 20 turns of the loop")
+
+
 async def test_a_turn_of_the_loop_unpacks_little_however_many_messages_wait() -> None:
     """Otherwise 50 small messages could take as long as 50 megabytes."""
     loop = asyncio.get_running_loop()
@@ -26,10 +37,10 @@ async def test_a_turn_of_the_loop_unpacks_little_however_many_messages_wait() ->
             done += 1
 
     tasks = [asyncio.create_task(unpack(unpacker)) for unpacker in connections]
-    while done < 50:
+    for _ in range(500):
         await asyncio.sleep(0)
         most, before = max(most, done - before), done
-    assert most == 1
+    assert (done, most) == (50, 1)
     await asyncio.gather(*tasks)
 
 
@@ -45,20 +56,20 @@ async def test_a_neighbour_waits_for_one_message_of_each_connection_only() -> No
 
     tasks = [asyncio.create_task(unpack()) for _ in range(100)]
     await asyncio.sleep(0)
-    assert await neighbour.unpack(gzip.compress(b"x"), TURN) == b"x"
+    assert await promptly(neighbour.unpack(gzip.compress(b"x"), TURN)) == b"x"
     assert unpacked <= 4
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-    assert await busy.unpack(gzip.compress(b"x"), TURN) == b"x", "those who left hold up nobody"
+    assert await promptly(busy.unpack(gzip.compress(b"x"), TURN)) == b"x", "those who left hold up nobody"
 
 
 async def test_an_invalid_message_does_not_delay_others() -> None:
     unpacker = Unpacker(asyncio.get_running_loop())
     for _ in range(3):
         with pytest.raises(Internal):
-            await unpacker.unpack(b"no gzip", TURN)
-    assert await unpacker.unpack(gzip.compress(b"x"), TURN) == b"x"
+            await promptly(unpacker.unpack(b"no gzip", TURN))
+    assert await promptly(unpacker.unpack(gzip.compress(b"x"), TURN)) == b"x"
 
 
 async def test_a_message_is_unpacked_without_a_second_copy() -> None:

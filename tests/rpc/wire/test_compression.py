@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import Channel, Internal, ResourceExhausted, ServerConfig, TransportConfig
 from orbit_lite.rpc.wire.compression import accepts, compress, decompress
+from relay import Relay
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
@@ -121,11 +122,14 @@ async def echo(stream: Any) -> None:
 async def test_requests_and_replies_are_compressed_where_both_want_it(serve: Serve, compression: str | None) -> None:
     served = await serve(echo, server_config=ServerConfig(compression="gzip"))
     async with (
-        Channel("127.0.0.1", served.server.port, compression=compression) as channel,
+        Relay(served.server.port) as relay,
+        Channel("127.0.0.1", relay.port, compression=compression) as channel,
         channel.request("/test.Echo/Call", served.cardinality, StringValue, StringValue) as call,
     ):
         await call.send_message(StringValue(TEXT))
         assert await call.recv_message() == StringValue(TEXT)
+    assert (relay.to_server.carried < len(TEXT) / 10) == (compression == "gzip")
+    assert relay.to_client.carried < len(TEXT) / 10  # every channel accepts gzip
 
 
 async def test_a_reply_is_compressed_only_for_those_who_take_it(serve: Serve, raw_client: RawClient) -> None:
@@ -145,7 +149,7 @@ async def test_a_reply_is_compressed_only_for_those_who_take_it(serve: Serve, ra
 @pytest.mark.parametrize(
     ("content", "status"),
     [
-        (gzip.compress(bytes(200 * MIB), 9), "8"),
+        (None, "8"),
         (gzip.compress(b"")[:-3], "13"),
         (gzip.compress(b"") + b"x", "13"),
         (b"not gzip", "13"),
@@ -153,8 +157,9 @@ async def test_a_reply_is_compressed_only_for_those_who_take_it(serve: Serve, ra
     ids=["bomb", "cut", "prolonged", "other"],
 )
 async def test_bad_content_is_answered_and_the_connection_lives(
-    serve: Serve, raw_client: RawClient, content: bytes, status: str
+    serve: Serve, raw_client: RawClient, content: bytes | None, status: str
 ) -> None:
+    content = content or gzip.compress(bytes(200 * MIB), 9)  # as a parameter, it would cost each collection a second
     served = await serve(echo)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
