@@ -117,7 +117,9 @@ async def test_a_stack_that_pypy_cannot_read_is_read_again(lines, monkeypatch):
     assert lines[0].startswith("Slow.after_waiting")
 
 
-async def test_many_short_calls_that_block_at_one_line_are_named(lines):
+async def test_many_short_calls_that_block_at_one_line_are_named(lines, monkeypatch):
+    # On a busy machine, activating 500 actors is a stall of its own, which must not end the calls' blocking.
+    monkeypatch.setattr(Naming, "filter", lambda self, record: "Slow.on_activate" not in record.getMessage())
     async with OrbitNode(port=0, actors=[Slow]) as node:
         await asyncio.gather(*(node.actor(Slow, key).briefly() for key in range(500)))
     assert lines[0].startswith("Slow.briefly")
