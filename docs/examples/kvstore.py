@@ -128,11 +128,10 @@ async def serve(number: int, raft_ports: list[int], client_ports: list[int]) -> 
     me, store = NodeId(f"member-{number}"), Store()
     async with AsyncExitStack() as cleanup:
         log = cleanup.enter_context(SqliteLogStore.open(f"{me.key}.raft"))
-        transport = GrpcRaftTransport(me, addresses)
-        cleanup.push_async_callback(transport.close)
+        transport = await cleanup.enter_async_context(GrpcRaftTransport(me, addresses))
         consensus = RaftConsensus(me, list(addresses), store=log, machines={"store": store})
+        await cleanup.enter_async_context(consensus)
         await consensus.start(transport)
-        cleanup.push_async_callback(consensus.stop)
         await cleanup.enter_async_context(await start_raft_server(consensus, addresses[me]))
 
         member = Member(consensus, store)

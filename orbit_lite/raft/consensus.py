@@ -10,7 +10,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import TypeVar, cast
+from typing import Self, TypeVar, cast
 
 import orbit_lite.telemetry.logs  # noqa: F401  # sets up the library's loggers
 from orbit_lite import _compat
@@ -50,6 +50,8 @@ _CLIENTS = 4
 
 class RaftConsensus:
     """One node of a replicated log. `start` it with a transport, then `propose` commands and `read` the state.
+
+    `async with` stops the node at the end of its block. Call `start` inside the block.
 
     Args:
         node_id: this node's id.
@@ -174,6 +176,12 @@ class RaftConsensus:
             await self._driver.stop()
         elif self._thread is not None:
             await self._thread.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
 
     def fail(self, error: BaseException) -> None:
         """Stop taking part in consensus because of an error, which `failure` returns from then on."""

@@ -7,7 +7,8 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
 from orbit_lite.errors import ParseError
-from orbit_lite.storage import SqliteLogStore
+from orbit_lite.raft import NotLeader
+from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from tests.raft.test_consensus import Ledger
 
 FOUNDERS = [NodeId(f"n{number}") for number in (1, 2, 3)]
@@ -18,13 +19,12 @@ async def start(tmp_path):
     async with AsyncExitStack() as cleanup:
 
         async def start_node(node_id, founders, peers):
-            transport = GrpcRaftTransport(node_id, peers)
-            cleanup.push_async_callback(transport.close)
+            transport = await cleanup.enter_async_context(GrpcRaftTransport(node_id, peers))
             store = cleanup.enter_context(SqliteLogStore.open(tmp_path / f"{node_id.key}.raft"))
             machines = {"data": Ledger()}
             node = RaftConsensus(node_id, founders, RaftConfig(), store=store, machines=machines, join=not founders)
+            await cleanup.enter_async_context(node)
             await node.start(transport)
-            cleanup.push_async_callback(node.stop)
             server = await cleanup.enter_async_context(await start_raft_server(node, "127.0.0.1:0"))
             node.transport = transport
             node.url = f"http://{server.address}"
@@ -51,6 +51,20 @@ async def test_a_node_that_joins_by_one_peer_learns_all_addresses(start, peer_le
             await asyncio.sleep(0.01)
     await peer.stop()
     assert await new.propose("data", b"second") == b"2"
+
+
+@pytest.mark.parametrize("is_started", [True, False])
+async def test_an_error_in_their_block_ends_the_node_and_its_transport(is_started):
+    me = FOUNDERS[0]
+    with pytest.raises(KeyError):  # noqa: PT012
+        async with GrpcRaftTransport(me, {}) as transport, RaftConsensus(me, [me], store=MemoryLogStore()) as node:
+            if is_started:
+                await node.start(transport)
+            assert node.is_running == is_started
+            raise KeyError
+    assert transport.pool.is_closed
+    with pytest.raises(NotLeader, match="has stopped"):
+        await node.read()
 
 
 async def test_a_command_of_a_wrong_type_fails_only_its_caller(start):
