@@ -14,6 +14,7 @@ from orbit_lite.errors import NodeNotFound, OrbitError
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.raft._members.addresses import AddressTable, host_and_port, override_address
 from orbit_lite.raft._members.removals import Removals
+from orbit_lite.raft._members.voter_stores import VoterStores
 from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.core.errors import ClusterMismatch, MachineMissing, NotLeader, ProposalDropped, WipedNode
 from orbit_lite.raft.core.messages import Configuration
@@ -53,7 +54,18 @@ class Peers:
         self._asking = self.transport if isinstance(self.transport, AskingTransport) else None
         self._configuration: Configuration | None = None
         self._vouching = Vouching(self.cluster_id)
-        self.removals = Removals(self.core, self.store, self.in_thread)
+        self.removals = Removals(self.core, self.store, self.in_thread, self._learn_stores)
+        self._voter_stores: VoterStores | None = None
+        if self._asking is not None:
+            self._voter_stores = VoterStores(
+                self.core,
+                self._asking,
+                self.store,
+                self.removals,
+                check_identity=self._check_identity,
+                in_thread=self.in_thread,
+                spawn=self.spawn,
+            )
         self._search: asyncio.Task[None] | None = None
         self._meetings: dict[NodeId, asyncio.Task[OrbitError | None]] = {}
         self._surveys: dict[str, asyncio.Task[OrbitError | None]] = {}  # by kind, for the current members
@@ -79,7 +91,8 @@ class Peers:
             await self.transport.update_node_address(node_id, address)
 
     def follow(self, configuration: Configuration) -> None:
-        """Adapt to a new Raft configuration, mainly by passing the members' changed addresses to the transport."""
+        """Adapt to a new leader or configuration, mainly by passing the members' changed addresses to the transport."""
+        self._learn_stores()
         before, self._configuration = self._configuration, configuration
         if configuration is before:
             return
@@ -320,6 +333,10 @@ class Peers:
             return f"it does not answer: {error.message}"
 
     # ------------------------------------------------------------ stores
+
+    def _learn_stores(self) -> None:
+        if self._voter_stores is not None:
+            self._voter_stores.review()
 
     async def meet(self, node_id: NodeId, store: str) -> None:
         """Verify and remember which log store a calling member has, at its first call and after each restart.

@@ -50,14 +50,20 @@ class Removals:
 
     Args:
         in_thread: runs a function in the store's thread, after all functions that it has got earlier.
+        on_saved: is called after each write, which may have forgotten a store.
     """
 
     def __init__(
-        self, core: RaftCore, store: LogStore, in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
+        self,
+        core: RaftCore,
+        store: LogStore,
+        in_thread: Callable[[Callable[[], Any]], Awaitable[Any]],
+        on_saved: Callable[[], None],
     ) -> None:
         self._core = core
         self._store = store
         self._in_thread = in_thread
+        self._on_saved = on_saved
         self._commit_at_start = core.commit
         self._reported_own = 0  # the last removal of this node's name that a peer has reported
 
@@ -93,6 +99,7 @@ class Removals:
                     self._store.remember_peer(node_id, None)
 
         await self._in_thread(save)
+        self._on_saved()
 
     async def take_from_peer(self, said: Introduction) -> None:
         """Save the removals that a peer reports, each with the store that the peer knows for the replacement."""
@@ -112,6 +119,7 @@ class Removals:
         """
         if index > self.index_of(node_id):
             await self._in_thread(partial(self._save, node_id, index, store))
+            self._on_saved()
 
     def _save(self, node_id: NodeId, index: int, store: str) -> None:
         """Do the work of `take`, in the store's thread. After a crash in between, the removal is learned again."""

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
+from itertools import permutations
 from pathlib import Path
 
 from orbit_lite import GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, start_raft_server
@@ -78,24 +79,32 @@ class Cluster:
     Attributes:
         members: the machine of each member, by its name.
         removed: for each machine that was removed, the index of that entry.
+        window: the seconds in which healthy voters must learn each other's stores.
     """
 
-    def __init__(self, folder, reserve_port):
+    def __init__(self, folder, reserve_port, window=2):
+        self.window = window
         self.members = {}
         self.removed = {}
         self.machines = []
         self._folder = Path(folder)
         self._reserve_port = reserve_port
 
-    async def found(self, names):
+    def founders(self, names):
+        """Set up the founders' machines, and return them."""
         table = {NodeId(name): self.new_address() for name in names}
         for name in table:
             machine = Machine(name, self._folder / name.key, dict(table), join=False)
             self.machines.append(machine)
             self.members[name] = machine
+        return list(self.machines)
+
+    async def found(self, names):
+        for machine in self.founders(names):
             await machine.start()
-        for name in reversed(table):  # followers do not call each other, so only this makes all know all
-            await self.lead(name)
+            if len(self.healthy()) > len(names) / 2:
+                await machine.node.read(timeout=PATIENCE)  # the later founders find a leader, and never campaign
+        await self.rest()
 
     async def aclose(self):
         await asyncio.gather(*(machine.stop() for machine in self.machines))
@@ -110,6 +119,18 @@ class Cluster:
 
     def healthy(self):
         return [machine for machine in self.members.values() if machine.is_up and not machine.is_wiped]
+
+    def by_role(self):
+        """Return the healthy members: the leader, and then the followers in the order in which they were added."""
+        return sorted(self.healthy(), key=lambda machine: not machine.node.is_leader())
+
+    def strangers(self):
+        """Return the pairs of healthy members of which the first does not know the store of the second."""
+        return [
+            (machine.name.key, peer.name.key)
+            for machine, peer in permutations(self.healthy(), 2)
+            if not machine.store.peers().get(peer.name, "").startswith(peer.store.store_id)
+        ]
 
     def _can_spare(self, name):
         return sum(machine.name != name for machine in self.healthy()) > len(self.members) / 2
@@ -169,6 +190,16 @@ class Cluster:
         self.removed[self.members.pop(name)] = index
 
     # ------------------------------------------------------------ operations
+
+    async def rest(self, _=None):
+        """Let the healthy members run beside each other for the time that law 9 allows, or until all know all."""
+        await self.write()
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self.window
+        while self.strangers():
+            assert loop.time() < deadline, f"law 9: these voters would accept an empty store: {self.strangers()}"
+            await asyncio.sleep(0.05)
+        self.check()
 
     async def add(self, name):
         if name not in self.members:

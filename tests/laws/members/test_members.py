@@ -1,8 +1,8 @@
 """The laws of Raft's members, after any sequence of the manual's operations.
 
 8. Once all is quiet, each member that was added or replaced as the manual says is in consensus, whoever leads.
-9. A removed process never counts as a member again. A voter that has lost its store, and was not replaced, is still
-   refused by every member that knew it.
+9. A removed process never counts as a member again. A voter that has lost its store, and was not replaced, is refused
+   by every voter that ran beside it for two seconds in a healthy cluster, even if neither ever led.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from hypothesis import seed as with_seed
 from hypothesis import strategies as st
 
 from orbit_lite import NodeId
-from orbit_lite.raft import PreVoteRequest, WipedNode
+from orbit_lite.raft import NotLeader, PreVoteRequest, WipedNode
 from tests.laws.members.cluster import Cluster
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
@@ -35,7 +35,7 @@ async def check_laws(cluster):
     for machine in cluster.members.values():
         if not machine.is_up:
             await machine.start()
-    await cluster.write()
+    await cluster.rest()
     await check_that_empty_stores_are_refused(cluster)  # first, since a member that leads meets all others anew
     for machine in cluster.healthy():
         await cluster.lead(machine.name)
@@ -68,9 +68,13 @@ def slow(*values):
 @pytest.mark.parametrize(
     ("founders", "steps"),
     [
-        ("abc", "replace a"),
+        ("abc", "lead a, replace a"),
         ("abc", "replace_elsewhere b"),
         ("abcde", "stop e, replace b, snapshot"),
+        slow("abc", "lose_disk c"),
+        slow("abc", "add d, add e, move d"),
+        slow("abcde", "stop e, add f, stop f, restart e, rest"),
+        slow("abcde", "stop e, replace d, stop d, restart e, rest"),
         slow("abcde", "stop e, replace b"),
         slow("abcde", "stop e, replace b, lead b"),
         slow("abcde", "stop e, replace_elsewhere b, snapshot, lead b"),
@@ -112,6 +116,30 @@ async def test_a_majority_that_has_moved_finds_a_replacement_that_it_has_never_m
         await perform(cluster, "restart b, restart c, lead c, lead b")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("folder", ["empty", "of the removed member"])
+async def test_a_wrong_store_elects_no_follower_that_lacks_a_write(tmp_path, reserve_port, folder):
+    async with aclosing(Cluster(tmp_path, reserve_port)) as cluster:
+        await cluster.found("abc")
+        wrong = cluster.members[NodeId("c")]
+        if folder == "empty":
+            wrong = cluster.new_machine(wrong.name, wrong.address, join=False)
+        else:
+            await perform(cluster, "replace c, rest")
+        leader, behind = (machine for machine in cluster.by_role() if machine.name != wrong.name)
+        await behind.stop()
+        acknowledged = int(await leader.node.propose("tally", b""))
+        await cluster.aclose()
+
+        await wrong.start()
+        await behind.start()
+        with pytest.raises(NotLeader):
+            await behind.node.read(timeout=3)
+        assert isinstance(wrong.node.failure, WipedNode)
+        await leader.start()
+        assert int(await behind.node.propose("tally", b"")) == acknowledged + 1
+
+
 OPERATIONS = (
     "replace",
     "replace_elsewhere",
@@ -123,6 +151,7 @@ OPERATIONS = (
     "add",
     "remove",
     "move",
+    "rest",
 )
 STEPS = st.builds("{} {}".format, st.sampled_from(OPERATIONS), st.sampled_from("abcdef"))
 
