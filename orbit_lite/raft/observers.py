@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, cast
@@ -15,6 +16,7 @@ from typing import Any, cast
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
+from orbit_lite.raft._waiting import Sleepers
 from orbit_lite.raft.core.errors import NotLeader, ProposalLost
 from orbit_lite.raft.core.messages import Configuration, Role
 from orbit_lite.raft.core.node import RaftCore
@@ -129,7 +131,7 @@ class Changes:
         self._metrics = metrics
         self._known: tuple[Role, NodeId | None, int] = (Role.FOLLOWER, None, 0)
         self._configuration = core.configuration
-        self._changed: asyncio.Future[None] | None = None
+        self._sleepers = Sleepers()
         self._fault: str | None = None  # the latest that was logged
         self._next_fault = float("-inf")
         #: Called with each `signal`, before any task runs.
@@ -176,18 +178,14 @@ class Changes:
         """Report a change of the Raft node's state: call the functions in `listeners`, and wake the tasks in `wait`."""
         for listener in self.listeners:
             listener()
-        changed, self._changed = self._changed, None
-        if changed is not None and not changed.done():
-            changed.set_result(None)
+        self._sleepers.wake(len(self._sleepers))
 
     async def wait(self, limit: float | None) -> None:
         """Wait until the node's role, leader or term changes, or until the node leaves consensus.
 
         Return after `limit` seconds in any case, unless `limit` is None.
         """
-        if self._changed is None:
-            self._changed = asyncio.get_running_loop().create_future()
-        await asyncio.wait([self._changed], timeout=limit)
+        await self._sleepers.sleep(math.inf if limit is None else limit)
 
 
 @dataclass(eq=False, repr=False)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from itertools import count
 from numbers import Integral
 from typing import TypeVar
 
-from orbit_lite.errors import Executed, OrbitError, ParseError, quote
+from orbit_lite.errors import Executed, OrbitError, OverloadedError, ParseError, quote
 from orbit_lite.model import LiteCommand, LiteKind, NodeId
+from orbit_lite.raft._waiting import PAUSE, RetryQueue
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost, SessionForgotten
 from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.driver import Driver
@@ -19,11 +21,11 @@ __all__ = ["PAUSE", "Requests", "check_size"]
 
 T = TypeVar("T")
 
-#: Longest wait in seconds before a proposal or read that found no leader is retried.
-PAUSE = 0.05
 #: Longest name of a client, in bytes. It is in each of the client's entries, and in every snapshot.
 _CLIENT_BYTES = 1024
 _BUILT_IN = frozenset(LiteKind)
+
+_numbers = count()
 
 
 def check_types(data: object, client: object, seq: object, since: object) -> None:
@@ -67,6 +69,7 @@ class Requests:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._core = driver.core
+        self._number = next(_numbers)
         self._was_retried_unsure = False  # whether `propose` has repeated a command that may have been applied
         self._unconfirmed: ProposalDropped | None = None  # why the latest check of a machine's first command failed
 
@@ -93,8 +96,8 @@ class Requests:
         if self._driver.is_running and self._driver.peers.is_removed():
             raise NotLeader(f"{self._core.node_id} was removed from the cluster: ask a member", retryable=False)
 
-    async def _may_retry(self, deadline: float) -> bool:
-        """Decide whether to retry a proposal or read that was refused. If so, pause briefly and return True.
+    async def _may_retry(self, error: OrbitError, retries: RetryQueue, deadline: float) -> bool:
+        """Decide whether to retry a proposal or read that has failed. If so, wait for its turn and return True.
 
         Return False if a retry cannot succeed, or if the deadline is too near.
         """
@@ -106,7 +109,15 @@ class Requests:
             is_hopeless = driver.peers.is_removed()
         else:
             is_hopeless = self._core.role is not Role.LEADER and not driver.exchange.is_lite
-        return not is_hopeless and await self.pause(deadline)
+        seconds_left = deadline - driver.now()
+        if is_hopeless or seconds_left <= PAUSE:
+            return False
+        if isinstance(error, OverloadedError) and self._core.leader is not None:
+            retries.is_answered = True
+            await driver.changes.wait(PAUSE)
+        else:
+            await retries.wait(seconds_left - PAUSE / 2, self._number)  # a last attempt finds the current reason
+        return True
 
     def _leader_to_ask(self) -> NodeId:
         """Return the leader to which this follower forwards requests.
@@ -158,7 +169,9 @@ class Requests:
                 is_unsure = is_unsure or not is_refused
                 again = error.retryable and (is_refused or (command.client and isinstance(error, ProposalLost)))
                 again = again and not isinstance(error, MachineMissing)  # an upgrade takes longer than a timeout
-                if not again or not await self._may_retry(deadline):
+                if is_refused and not again:
+                    driver.proposal_retries.is_answered = True
+                if not again or not await self._may_retry(error, driver.proposal_retries, deadline):
                     if is_unsure and driver.peers.is_removed():
                         removed = f"{self._core.node_id} was removed from the cluster"
                         raise ProposalLost(f"the command may have been applied, and {removed}") from error
@@ -282,14 +295,16 @@ class Requests:
 
     async def read(self, deadline: float) -> None:
         """Return once this node has applied everything that was committed at the call. Raises NotLeader."""
+        retries = self._driver.read_retries
         while True:
             try:
                 index = await self._read_index(deadline)
                 break
-            except OrbitError:
-                if not await self._may_retry(deadline):
+            except OrbitError as error:
+                if not await self._may_retry(error, retries, deadline):
                     self.check_not_removed()
                     raise
+        retries.is_answered = True
         replica = self._driver.replica
         if index > replica.machines.index:
             await self._in_time(replica.until(index), deadline, f"entry {index} was not applied in time")

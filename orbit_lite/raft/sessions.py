@@ -269,9 +269,15 @@ class OwnSessions:
         self._prefix = "~" + blake2b(node.encode(), digest_size=8).hexdigest()
         self._gap = gap
         self._sessions: list[OwnSession] = []
+        self._current: OwnSession | None = None  # saves a search among the full sessions of waiting proposals
 
     def with_room(self) -> OwnSession:
         """Return a session that can take one more proposal."""
+        if self._current is None or not self._current.has_room:
+            self._current = self._first_with_room()
+        return self._current
+
+    def _first_with_room(self) -> OwnSession:
         for session in self._sessions:
             if session.has_room:
                 return session

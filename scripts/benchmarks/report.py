@@ -97,6 +97,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("mib", "MiB", 1),
     ),
     "failover": (
+        ("first_s", "first commit, s", 2),
         ("s", "longest wait, s", 2),
         ("failed", "failed calls", 0),
         ("lost", "leases that healthy nodes lost", 0),

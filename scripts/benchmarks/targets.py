@@ -402,6 +402,8 @@ def failover_targets() -> Iterator[Target]:
     ):
         most, goal = bounds.get(case, (6, 3.5))
         yield Target(f"longest wait, {case}", value(name, case, "s"), most, goal, more=False, unit="s")
+    first_commit = against(name, failover.MANY_WAITING, failover.FEW_WAITING, "first_s")
+    yield Target(f"first commit with {failover.MANY_WAITING}, against 10", first_commit, 1.5, more=False)
     failed, lost = value(name, failover.ALL, "failed"), value(name, failover.LOAD, "lost")
     yield Target("calls that failed in all trials of failover", failed, 0, 0, more=False, unit="calls")
     yield Target(f"leases lost under {failover.LOAD}", lost, 0, 0, more=False, unit="leases")

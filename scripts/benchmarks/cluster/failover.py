@@ -9,21 +9,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import json
 import random
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
-from benchmarks.processes import SideFailed
+from betterproto.lib.google.protobuf import StringValue, UInt32Value
+
+from benchmarks.cluster.waiting_side import PROPOSE
+from benchmarks.processes import ROOT, SideFailed
 from benchmarks.relays import CLIENT, MTU
 from benchmarks.results import Results
 from benchmarks.run import OURS, Run, Step
 from benchmarks.served import NODES, PATIENCE, Served, serving
 from orbit_lite import OrbitClient, OrbitError
+from orbit_lite.rpc import Channel
+from orbit_lite.testing.processes import NodeProcess, ProcessCluster
 
 SCENARIO, OTHER = "failover", "the other installation"
 FOLLOWER, LEADER, FROZEN = "kill -9 of a follower", "kill -9 of the leader", "a node frozen"
@@ -41,7 +49,10 @@ LOSSY_LARGE = f"{LOSSY}, with a command of 1 MB"
 LOSSES = {LOSSY: 4 * MTU, LOSSY_LARGE: 999_900}  # with the rest of the state, just below its limit of 1 MB
 FAULTS = (FOLLOWER, LEADER, FROZEN, *CUTS, *LOSSES, BLOCKED, ON_ETCD)
 LOAD, IDLE = "load beside four busy processes", "an idle cluster"
-CASES = (*FAULTS, LOAD, IDLE)
+WAITING = "waiting proposals"
+FEW_WAITING = f"10 {WAITING}"
+MANY_WAITING = f"10,000 {WAITING}"
+CASES = (*FAULTS, WAITING, LOAD, IDLE)
 WAITS, ALL = (*FAULTS[:-1], BESIDE, ON_ETCD), "all trials together"
 
 #: Actors on each node in a trial, and seconds between the calls to one.
@@ -61,7 +72,7 @@ def failover(run: Run) -> Iterator[Step]:
         return
     no_etcd = "; no program etcd on PATH, see --etcd" * (run.etcd is None)  # type: ignore[unreachable, unused-ignore]
     run.results.note(SCENARIO, OURS, f"TLS is {'on' if run.tls else 'off'}{no_etcd}")
-    works = {LOAD: partial(load, run), IDLE: partial(idle, run)}
+    works = {WAITING: partial(waiting, run), LOAD: partial(load, run), IDLE: partial(idle, run)}
     for case in CASES:
         if any(part in case for part in run.cases or [""]) and (case != ON_ETCD or run.etcd is not None):
             yield f"failover: {case}", partial(_play, works.get(case, partial(trials, run, case)))
@@ -187,6 +198,27 @@ async def trial(run: Run, case: str, cluster: Served, client: OrbitClient, victi
 
 def _figures(callers: list[Caller], lost: int) -> dict[str, float]:
     return {"s": max(each.longest for each in callers), "failed": sum(each.failed for each in callers), "lost": lost}
+
+
+async def waiting(run: Run) -> None:
+    """Kill the leader of three plain members of Raft, and let a follower make few or many proposals at that moment."""
+    with tempfile.TemporaryDirectory(prefix="bench-failover-") as folder:
+        cluster = ProcessCluster(Path(folder), module="benchmarks.cluster.waiting_side", path=[ROOT / "scripts"])
+        async with cluster:
+            for case, count in [(FEW_WAITING, 10), (MANY_WAITING, 10_000)] * run.repeats:
+                cluster.start()
+                await cluster.level()
+                leader = await cluster.leader()
+                follower = next(node for node in cluster.nodes if node is not leader)
+                await _propose(follower, 1)
+                leader.kill()
+                run.results.add(SCENARIO, case, OURS, await _propose(follower, count))
+
+
+async def _propose(node: NodeProcess, count: int) -> dict[str, float]:
+    async with Channel.from_url(node.address) as channel:
+        reply = await channel.unary_unary(PROPOSE, UInt32Value(count), StringValue, timeout=PATIENCE)
+    return dict(json.loads(reply.value))
 
 
 @contextlib.contextmanager
