@@ -23,7 +23,14 @@ from orbit_lite._runner.settings import HttpSockets, Settings
 from orbit_lite._runtime.exits import exit_now
 from orbit_lite._system.forked import ForkedProgram
 from orbit_lite._system.processes import START_METHOD
-from orbit_lite._system.signals import TERMINATE, handling, surviving_hang_up
+from orbit_lite._system.signals import (
+    TERMINATE,
+    handling,
+    ignore_same_request_at_exit,
+    is_same_request,
+    note_stop_request,
+    surviving_hang_up,
+)
 from orbit_lite._system.sockets import BACKLOG, BALANCES_PORTS, bound_socket
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc.link.sockets import keep_from_children
@@ -68,6 +75,7 @@ def _listen(settings: Settings, sockets: ExitStack) -> tuple[socket.socket, sock
 
 def exiting_on_sigterm() -> AbstractContextManager[None]:
     """Exit on SIGTERM while nothing serves, as during an import. A container's process 1 would ignore the signal."""
+    ignore_same_request_at_exit()
     return handling(TERMINATE, lambda *_: exit_now(0, _log, "a signal arrived while nothing serves: stopping at once"))
 
 
@@ -89,7 +97,10 @@ async def _serve_until_signal(
     def signalled(number: int, frame: FrameType | None) -> None:
         nonlocal is_signalled
         if is_signalled:
+            if is_same_request(number):
+                return
             exit_now(0, _log, "second signal: stopping at once")
+        note_stop_request(number)
         is_signalled = True
         loop.call_soon_threadsafe(stopping.set)
         serving.limit_exit(0)
@@ -167,18 +178,12 @@ def _work(settings: Settings, http: HttpSockets | None, worker: Worker, control:
     worker.sock.setblocking(False)
     if http is not None:
         http = replace(http, listener=keep_from_children(_listener_for(http.listener)))
-    signal.signal(signal.SIGINT, _leave_to_supervisor)  # the program's own children would inherit SIG_IGN
     try:
-        with handling([signal.SIGINT], _leave_to_supervisor):  # which a forked child undoes
-            serving = Serving(settings, worker.sock, http)
-            _run_main(main, settings.drain_timeout + CLEANUP, worker, control)
+        serving = Serving(settings, worker.sock, http)
+        _run_main(main, settings.drain_timeout + CLEANUP, worker, control)
     except OrbitError as error:
         report(error=error.message)
         sys.exit(1)
-
-
-def _leave_to_supervisor(number: int, frame: FrameType | None) -> None:
-    """Ignore Ctrl-C in a worker. The supervisor gets it, too, and tells the workers to stop."""
 
 
 def _work_spawned(work: Callable[[], None]) -> None:
@@ -246,7 +251,10 @@ class _StrictSupervisor(_Supervisor):
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
         if self._stop is None:
+            note_stop_request(number)
             super()._signalled(number, frame)
+            return
+        if is_same_request(number):
             return
         for place in self._places:
             if place.process is not None:

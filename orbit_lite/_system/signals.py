@@ -7,12 +7,15 @@ parent's event loop of the signal instead.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import cache
 from types import FrameType
 from typing import Any, Final
 
@@ -29,11 +32,16 @@ TERMINATE: Final = _present("SIGTERM", "SIGBREAK")
 HANG_UP: Final = _present("SIGHUP")
 #: Seconds in which a shell exits after it has passed SIGHUP on to its jobs.
 _SHELL_EXIT = 1.0
+#: Seconds in which a further SIGTERM is the same request. systemd signals each process of a service, and a launcher
+#: such as `uv run` passes its own signal on.
+_SAME_REQUEST = 1.0
 
 #: For each handler of ours, the oldest first: its signal, the handler itself, and the handler before it.
 _installed: list[tuple[int, Any, Any]] = []
 #: In a thread that forks, `mask` has the signals that it had blocked before.
 _forking = threading.local()
+#: When SIGTERM asked this process to stop. The key is the process's id, so that a forked child finds nothing.
+_terminated_at: dict[int, float] = {}
 
 
 def posix_signal(name: str) -> signal.Signals:
@@ -43,12 +51,49 @@ def posix_signal(name: str) -> signal.Signals:
     return _present(name)[0]
 
 
+def note_stop_request(number: int) -> None:
+    """Record the signal by which a server begins to stop, for `is_same_request`."""
+    _terminated_at.clear()
+    if number == signal.SIGTERM:
+        _terminated_at[os.getpid()] = time.monotonic()
+
+
+def is_same_request(number: int) -> bool:
+    """Return whether a signal only repeats the SIGTERM that `note_stop_request` has recorded."""
+    first = _terminated_at.get(os.getpid())
+    return number == signal.SIGTERM and first is not None and time.monotonic() - first < _SAME_REQUEST
+
+
+def _outlast_same_request(number: int) -> None:
+    """After a handler's block, keep a repeated SIGTERM from cutting the clean-up. An idle server stops that fast."""
+    if not is_same_request(number):
+        return
+
+    def pass_on_if_new(number: int, frame: FrameType | None) -> None:
+        if not is_same_request(number):
+            signal.signal(number, before)
+            signal.raise_signal(number)
+
+    before = signal.signal(number, pass_on_if_new)
+
+
+@cache
+def ignore_same_request_at_exit() -> None:
+    """Let no repeated SIGTERM end the process while Python finalizes, when no handler runs any more."""
+
+    @atexit.register
+    def ignore() -> None:
+        if is_same_request(signal.SIGTERM):
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+
+
 @contextmanager
 def handling(numbers: Iterable[int], handle: Callable[[int, FrameType | None], object]) -> Iterator[None]:
     """Handle these signals with `handle` during the block. Raises ValueError outside the main thread."""
     with ExitStack() as installed:
         for number in numbers:
             before = signal.signal(number, handle)
+            installed.callback(_outlast_same_request, number)
             installed.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
             installed.enter_context(_undone_in_children(number, before))
         yield
@@ -105,6 +150,7 @@ def handling_in_loop(numbers: Iterable[int], handle: Callable[[], object]) -> It
             except NotImplementedError:
                 installed.enter_context(handling([number], lambda *_: loop.call_soon_threadsafe(handle)))
             else:
+                installed.callback(_outlast_same_request, number)
                 installed.callback(loop.remove_signal_handler, number)
                 installed.enter_context(_undone_in_children(number, before))
         yield

@@ -17,7 +17,14 @@ from typing import Self
 
 from orbit_lite._runtime.exits import exit_now
 from orbit_lite._system.processes import end_as_orphan, wait_for_end_of_stdin
-from orbit_lite._system.signals import HANG_UP, TERMINATE, handling_in_loop
+from orbit_lite._system.signals import (
+    HANG_UP,
+    TERMINATE,
+    handling_in_loop,
+    ignore_same_request_at_exit,
+    is_same_request,
+    note_stop_request,
+)
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
@@ -98,7 +105,9 @@ class Signals:
 
     def __enter__(self) -> Self:
         try:
-            self._installed.enter_context(handling_in_loop((*TERMINATE, signal.SIGINT), self._end))
+            for number in (*TERMINATE, signal.SIGINT):
+                self._installed.enter_context(handling_in_loop([number], partial(self._end, number)))
+            ignore_same_request_at_exit()
             if self.reload is not None:
                 self._installed.enter_context(handling_in_loop(HANG_UP, partial(self._hang_up, self.reload)))
         except (RuntimeError, ValueError) as error:
@@ -110,12 +119,13 @@ class Signals:
         if self._ending is not None:
             self._ending.cancel()
 
-    def _end(self) -> None:
-        if self._ending is not None:
+    def _end(self, number: int) -> None:
+        if self._ending is None:
+            note_stop_request(number)
+            self._ending = create_task(self._drain_and_stop(), name="drain on signal")
+        elif not is_same_request(number):
             _log.warning("second signal: node %s stops at once", self.node_id)
             self.stop()
-            return
-        self._ending = create_task(self._drain_and_stop(), name="drain on signal")
 
     async def _drain_and_stop(self) -> None:
         try:

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite._runtime.host import need_threads
 from orbit_lite._system import PATIENCE
 from orbit_lite._system.processes import START_METHOD
-from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop, surviving_hang_up
+from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop, note_stop_request, surviving_hang_up
 from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError
@@ -327,6 +327,11 @@ def _run_main(main: Main, grace: float, worker: Worker, control: _ConnectionBase
 async def _serve(main: Main, worker: Worker, control: _ConnectionBase[bytes, bytes], grace: float) -> None:
     loop = asyncio.get_running_loop()
 
+    def stop() -> None:
+        if not worker.is_stopping:
+            note_stop_request(signal.SIGTERM)  # the parent's word and a signal to all processes are the same request
+            worker._stopping.set()
+
     def listen() -> None:
         try:
             control.recv_bytes()
@@ -334,11 +339,11 @@ async def _serve(main: Main, worker: Worker, control: _ConnectionBase[bytes, byt
         except (EOFError, OSError):
             is_orphan = True
         with suppress(RuntimeError):  # the loop has ended
-            loop.call_soon_threadsafe(worker._stopping.set)
+            loop.call_soon_threadsafe(stop)
         if is_orphan:
             time.sleep(grace)
             os._exit(1)  # the parent is gone and cannot kill this process
 
     threading.Thread(target=listen, name="parent", daemon=True).start()
-    with handling_in_loop(TERMINATE, worker._stopping.set):
+    with handling_in_loop(TERMINATE, stop):
         await main(worker)

@@ -7,6 +7,7 @@ import json
 import re
 import signal
 import socket
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -47,6 +48,21 @@ def test_a_signal_drains_and_ends_the_node(start: Start, orbit: Orbit, number: s
     assert (process.wait(), process.stdout.read()) == (0, "")
     assert "drained" in err
     assert "Traceback" not in err
+
+
+@needs.signals
+@pytest.mark.slow
+def test_a_sigterm_that_is_repeated_at_once_is_the_same_request(start: Start) -> None:
+    process = start(*NODE, "--json")
+    assert json.loads(process.stdout.readline())["event"] == "ready"
+    until = time.monotonic() + 0.5
+    while time.monotonic() < until:
+        process.terminate()
+        time.sleep(0.005)
+    err = process.stderr.read()
+    assert process.wait() == 0
+    assert "drained" in err
+    assert "second signal" not in err
 
 
 def test_a_node_ends_with_its_parent(start: Start) -> None:

@@ -2,8 +2,11 @@
 
 import asyncio
 import json
+import os
 import platform
+import signal
 import socket
+import time
 
 import pytest
 
@@ -60,10 +63,48 @@ async def test_a_connection_is_probed_as_the_configuration_says(served, caller):
     assert (keep_alive, idle) == (1, 77)
 
 
-async def test_the_programs_children_inherit_no_ignored_sigint(served):
-    if served.way not in ("run", "workers"):
-        pytest.skip("the program handles its own signals")
-    assert await ask(served, "native", "ignores_sigint") == "False"
+@needs.signals
+@pytest.mark.slow
+async def test_ctrl_c_lets_the_process_pool_of_a_worker_finish(tmp_path):
+    with Served("workers", APP, tmp_path) as served:
+        answer = asyncio.create_task(ask(served, "native", "wait_in_process"))
+        await served.until(lambda: served.events)
+        os.killpg(served.process.pid, signal.SIGINT)
+        await served.until(lambda: is_refused(served.port))
+        (tmp_path / "go").touch()
+        assert await answer == "finished"
+
+
+@needs.signals
+@pytest.mark.slow
+@pytest.mark.parametrize("question", ["wait", "wait_at_exit"])
+@pytest.mark.parametrize("command", ["run", "workers"])
+async def test_a_sigterm_that_is_repeated_at_once_cuts_neither_the_drain_nor_the_exit(command, question, tmp_path):
+    with Served(command, APP, tmp_path) as served:
+        answer = asyncio.create_task(ask(served, "native", question))
+        await served.until(lambda: served.events or answer.done())
+        until = time.monotonic() + 0.5
+        while time.monotonic() < until:
+            os.killpg(served.process.pid, signal.SIGTERM)
+            await asyncio.sleep(0.05)
+        (tmp_path / "go").touch()
+        assert await asyncio.to_thread(served.process.wait, PATIENCE) == 0
+        assert "finished" in [await answer, *served.events]
+
+
+@needs.signals
+@pytest.mark.slow
+@pytest.mark.parametrize("question", ["wait", "wait_at_exit"])
+@pytest.mark.parametrize("command", ["run", "workers"])
+async def test_a_later_sigterm_stops_at_once(command, question, tmp_path):
+    with Served(command, APP, tmp_path, options=["--drain-timeout=1h"]) as served:
+        answer = asyncio.gather(ask(served, "native", question), return_exceptions=True)
+        await served.until(lambda: served.events or answer.done())
+        served.process.terminate()
+        await served.until(lambda: is_refused(served.port))
+        await asyncio.sleep(1)
+        served.stop()
+        assert "finished" not in [*await answer, *served.events]
 
 
 @needs.signals

@@ -3,9 +3,9 @@
 import asyncio
 import atexit
 import os
-import signal
 import socket
 import threading
+import time
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -40,6 +40,14 @@ def options_of_connection(peer_port):
     raise LookupError(peer_port)
 
 
+def wait_for_go():
+    record("waiting")
+    while not os.access("go", os.F_OK):
+        time.sleep(0.01)
+    record("finished")
+    return "finished"
+
+
 def outlive_main_thread():
     threading.main_thread().join()
     record("thread")
@@ -58,8 +66,11 @@ class Lifetime(Probe):
     async def options(self, stream):
         return options_of_connection(stream.peer.addr()[1])
 
-    async def ignores_sigint(self, stream):
-        return signal.getsignal(signal.SIGINT) == signal.SIG_IGN
+    async def wait_in_process(self, stream):
+        return await asyncio.get_running_loop().run_in_executor(POOL, wait_for_go)
+
+    async def wait_at_exit(self, stream):
+        atexit.register(wait_for_go)
 
     async def leave_work(self, stream):
         await asyncio.get_running_loop().run_in_executor(POOL, os.getpid)
