@@ -46,7 +46,8 @@ async def create_server(
     loop = asyncio.get_running_loop()
     if isinstance(loop, BaseProactorEventLoop):
         bound = await loop.create_server(make, *address, start_serving=False, **options)
-        return ThreadListener(bound, make, backlog, options.get("ssl"), options.get("ssl_handshake_timeout"))
+        tls = {name: value for name, value in options.items() if name.startswith("ssl")}
+        return ThreadListener(bound, make, backlog, **tls)
     # asyncio has one number for the queue and for the connections of a turn. Windows keeps the first that it is told.
     server = await loop.create_server(make, *address, backlog=backlog if IS_WINDOWS else MAX_ACCEPTED, **options)
     set_backlog(server, backlog)
@@ -71,12 +72,10 @@ class ThreadListener:
         server: asyncio.Server,
         make: Callable[[], asyncio.BaseProtocol],
         backlog: int,
-        ssl: Any = None,
-        handshake_timeout: float | None = None,
+        **tls: Any,
     ) -> None:
         self._server = server
-        self._ssl = ssl
-        self._handshake_timeout = handshake_timeout
+        self._tls = tls
         self._make = make
         self._loop = server.get_loop()
         self._context = copy_context()
@@ -160,9 +159,7 @@ class ThreadListener:
 
     async def _start(self, connection: socket.socket) -> None:
         try:
-            await self._loop.connect_accepted_socket(
-                self._make, connection, ssl=self._ssl, ssl_handshake_timeout=self._handshake_timeout
-            )
+            await self._loop.connect_accepted_socket(self._make, connection, **self._tls)
         except OSError:  # its client has left
             connection.close()
         finally:

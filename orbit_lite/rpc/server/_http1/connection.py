@@ -114,6 +114,10 @@ class Connection(H11Protocol):
     def timeout_keep_alive_handler(self) -> None:
         """Ignore uvicorn's timer, which would close the connection while its client still reads."""
 
+    def shutdown(self) -> None:
+        if not self.transport.is_closing():  # a TLS transport that is closed twice can neither be asked nor aborted
+            super().shutdown()
+
     def abort(self) -> None:
         """Close the socket, drop the unsent output, and free the connection's place at once."""
         self.connections.discard(self)
@@ -127,4 +131,5 @@ class Connection(H11Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._waiting is not None:
             self._waiting.cancel()
+        self._unset_keepalive_if_required()  # after a reset, uvicorn would leave its timer, which holds this object
         super().connection_lost(exc)

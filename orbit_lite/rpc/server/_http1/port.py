@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 _MOST_HEADER_BYTES = 16 << 10
 #: Seconds between two looks whether the last responses have been sent.
 _POLL = 0.02
+#: Seconds after which asyncio drops the unsent output of a closed TLS connection. `max_idle` ends a stalled reader.
+_TLS_SHUTDOWN = 86_400.0
 
 
 @dataclass(eq=False, repr=False)
@@ -91,6 +93,7 @@ class HttpPort:
             backlog=min(self.max_connections, BACKLOG),
             ssl=self.ssl,
             ssl_handshake_timeout=None if self.ssl is None else self.config.handshake_timeout,
+            ssl_shutdown_timeout=None if self.ssl is None else _TLS_SHUTDOWN,
         )
 
     async def close(self) -> None:
