@@ -204,7 +204,7 @@ class OrbitError(Exception):
 
     def __init__(
         self,
-        message: str,
+        message: object,
         *,
         code: Status | None = None,
         executed: Executed | None = None,
@@ -216,7 +216,7 @@ class OrbitError(Exception):
         metadata: Mapping[str, str | bytes] | Sequence[tuple[str, str | bytes]] = (),
     ) -> None:
         super().__init__(message)
-        self.message = message
+        self.message = message if isinstance(message, str) else str(message)  # `str` would name an enum's member
         self.peer = peer
         self.method = method
         self.attempt = attempt
@@ -270,6 +270,12 @@ class OrbitError(Exception):
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the error without calling `__init__`, whose arguments differ by class. Process pools pickle errors."""
         return _blank, (type(self), self.args), vars(self)
+
+
+def _as_bug(error: OrbitError) -> OrbitError:
+    """Flag an error as a mistake of this program, and return it. A server logs it, and does not blame its caller."""
+    error._is_bug = True
+    return error
 
 
 def mark_outage(error: OrbitError) -> None:

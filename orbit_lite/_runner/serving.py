@@ -294,4 +294,6 @@ def _reflection_of(services: list[Servable]) -> Iterable[Servable]:
 def _samples(server: Server, watch: LoopWatch) -> Iterator[Sample]:
     yield from server.stats.samples("rpc_server", "rpc_method", "rpc_status_code", GRPC)
     yield Sample("orbit_server_shed_total", server.queue.shed)
+    yield Sample("orbit_server_busy_threads", server._threads.busy)
+    yield Sample("orbit_server_calls_waiting_for_thread", server._threads.waiting)
     yield Sample("orbit_loop_lag_seconds", watch.lag)

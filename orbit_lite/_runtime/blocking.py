@@ -22,7 +22,7 @@ from orbit_lite._runtime.futures import settle
 from orbit_lite._runtime.internals import THREAD_ID, running_loop
 from orbit_lite._system import IS_PYODIDE, PATIENCE
 from orbit_lite.background import start_thread
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, _as_bug
 
 
 def refuse_coroutines(instead: str) -> None:
@@ -33,7 +33,7 @@ def refuse_coroutines(instead: str) -> None:
     """
     loop = running_loop()  # under gevent, it may be that of another greenlet
     if loop is not None and getattr(loop, THREAD_ID, None) in (None, threading.get_ident()):
-        raise ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}")
+        raise _as_bug(ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}"))
 
 
 class _Blocked:

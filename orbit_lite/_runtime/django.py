@@ -17,7 +17,9 @@ import logging
 import os
 import sys
 from collections.abc import Callable
-from typing import Any
+from contextlib import ExitStack
+from datetime import tzinfo
+from typing import Any, NamedTuple
 
 from orbit_lite.background import Tasks
 
@@ -114,6 +116,39 @@ def _queue_check() -> bool:
     task = _check_tasks.spawn(sys.modules["asgiref.sync"].sync_to_async(check)(), "check Django's connections")
     task.add_done_callback(lambda _: _queued_checks.discard(loop))  # it may have been cancelled
     return True
+
+
+# ---------------------------------------------------------------- for handlers in threads
+
+
+class Locale(NamedTuple):
+    """Django's current time zone and language. asgiref hides them from another thread, even in a copied context."""
+
+    zone: tzinfo | None
+    language: str | None
+
+
+def current_locale() -> Locale | None:
+    """Return what `in_locale` needs, or None if the program has not set Django up."""
+    if "django.apps" not in sys.modules:
+        return None
+    apps = getattr(sys.modules["django.apps"], "apps", None)
+    if apps is None or not apps.ready:
+        return None
+    try:
+        zone = importlib.import_module("django.utils.timezone").get_current_timezone()
+    except (TypeError, ValueError, LookupError):  # TIME_ZONE is not set, or the system has no data for it
+        zone = None
+    return Locale(zone, importlib.import_module("django.utils.translation").get_language())
+
+
+def in_locale(locale: Locale, function: Callable[[], object]) -> object:
+    """Call a function with the time zone and the language of another thread."""
+    with ExitStack() as overrides:
+        if locale != current_locale():  # activating even the default language would load its catalogs
+            overrides.enter_context(sys.modules["django.utils.timezone"].override(locale.zone))
+            overrides.enter_context(sys.modules["django.utils.translation"].override(locale.language, deactivate=True))
+        return function()
 
 
 # ---------------------------------------------------------------- for worker processes

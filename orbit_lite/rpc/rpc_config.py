@@ -341,6 +341,10 @@ class ServerConfig(Config):
     """Maximum handlers with `in_thread` that run at once. Further calls of such handlers wait for a thread, until their
     deadline. A stream keeps its thread until it ends."""
 
+    max_thread_wait: float | None = seconds(None, 0.001, 3600.0, none="off")
+    """How long a call may wait for a thread; None = until its deadline. After that, the server refuses the call with
+    `LoadShed`."""
+
     def _check_together(self) -> None:
         if self.compression and not HAS_GZIP:
             raise ConfigurationError("compression='gzip': needs the module zlib, which this Python lacks")

@@ -13,7 +13,9 @@ HELP: Mapping[str, str] = {
     "rpc_server_request_size_bytes": "Size of the messages that this node got, before compression.",
     "rpc_server_response_size_bytes": "Size of the messages that this node sent as answers, before compression.",
     "orbit_actor_call_duration_seconds": "Duration of the calls to the actors on this node, by type and method.",
-    "orbit_server_shed_total": "Calls that this node refused because they had waited longer than `max_queue_time`.",
+    "orbit_server_shed_total": "Calls that were refused after waiting for `max_queue_time` or `max_thread_wait`.",
+    "orbit_server_busy_threads": "Threads that run a handler with `in_thread`. Only in `orbit-lite run`.",
+    "orbit_server_calls_waiting_for_thread": "Calls that wait for a thread. Only in `orbit-lite run`.",
     # connections to others
     "orbit_transport_connections": "Open connections to an endpoint.",
     "orbit_transport_open_streams": "Calls to an endpoint that are in progress.",

@@ -8,7 +8,7 @@ from typing import Any
 
 from orbit_lite._runtime.internals import NEST_ATTRIBUTE, THREAD_ID, running_loop
 from orbit_lite._runtime.loop_hooks import reset_after_fork
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, _as_bug
 
 
 class LoopClaim:
@@ -62,12 +62,12 @@ class LoopClaim:
     def check(self) -> None:
         """Raise ConfigurationError if another open loop has the claim."""
         if self.holders and not self.is_here() and not self.has_remains:
-            raise ConfigurationError(
+            text = (
                 "this client is in use in another event loop, which is still open. A channel or a pool serves one "
                 "loop at a time: close that loop first, or give each loop its own client. "
-                "Threads can share a BlockingChannel",
-                peer=self._peer,
+                "Threads can share a BlockingChannel"
             )
+            raise _as_bug(ConfigurationError(text, peer=self._peer))
 
     def take(self) -> bool:
         """Claim the connections for the running loop, at least until its next turn. Raises ConfigurationError.

@@ -1,8 +1,7 @@
-"""What a server does about the `def` methods of its services. This module loads no code for threads until a call."""
+"""What a server does about the `def` methods of its services."""
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
@@ -11,7 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from orbit_lite.rpc.server._threads.pool import ThreadPool
     from orbit_lite.rpc.server.call import ServerCall
 
 log = logging.getLogger("orbit_lite.rpc")
@@ -19,31 +17,6 @@ log = logging.getLogger("orbit_lite.rpc")
 _ADVICE = (
     "%s is a plain `def`: unless it returns an awaitable, add @in_thread from orbit_lite.rpc, or write `async def`"
 )
-
-
-class ServerThreads:
-    """The thread pools of a server. Each is made at its first use, and has at most `limit` threads."""
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._pools: dict[str, ThreadPool] = {}
-
-    def pool(self, name: str) -> ThreadPool:
-        """Return the pool of this name."""
-        if name not in self._pools:
-            from orbit_lite.rpc.server._threads.pool import ThreadPool  # noqa: PLC0415  # `in_thread` has loaded it
-
-            self._pools[name] = ThreadPool(self._limit)
-        return self._pools[name]
-
-    def endings(self) -> dict[asyncio.Future[None], str]:
-        """Return `ThreadPool.endings` for all pools."""
-        return {ending: name for pool in self._pools.values() for ending, name in pool.endings().items()}
-
-    def close(self) -> None:
-        """Let each thread end as soon as it has no work."""
-        for pool in self._pools.values():
-            pool.close()
 
 
 def handler_of(func: Callable[[Any], Any]) -> Callable[[Any], Awaitable[None]]:
@@ -72,13 +45,26 @@ def advise(func: object, error: BaseException) -> None:
         error.add_note(_ADVICE % method.__qualname__)
 
 
-def _plain_def(func: Any) -> Any:
-    """Return the service's method behind a function of `__mapping__` if it is a plain `def`, and otherwise None."""
+def has_in_thread(handler: Any) -> bool:
+    """Return whether all the service's code behind a result of `handler_of` is known to run in a thread."""
+    is_mapped_directly = isinstance(handler, partial) and handler.func is _serve
+    method = handler.args[0] if is_mapped_directly else _method_behind(handler)
+    is_wrapper = inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)  # `wraps` copies the mark
+    return hasattr(method, "_is_in_thread") and not is_wrapper
+
+
+def _method_behind(func: Any) -> Any:
+    """Return the service's method behind a function of `__mapping__`, or None."""
     service = getattr(func, "__self__", None)
     if not hasattr(service, "__mapping__"):
         return None
     name = getattr(func, "__name__", "").removeprefix("__rpc_")  # the generated `__rpc_greet` calls `greet`
-    method = getattr(service, name, None)
+    return getattr(service, name, None)
+
+
+def _plain_def(func: Any) -> Any:
+    """Return the service's method behind a function of `__mapping__` if it is a plain `def`, and otherwise None."""
+    method = _method_behind(func)
     if not inspect.ismethod(method) or not inspect.isfunction(method.__func__) or hasattr(method, "_is_in_thread"):
         return None
     return None if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method) else method

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from functools import cached_property
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
@@ -24,7 +25,7 @@ from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
-from orbit_lite.rpc.server.failures import _misuse, status_of
+from orbit_lite.rpc.server.failures import _misuse, _status_of_failed_ending, _text_of, status_of
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.rpc.wire.details import as_details
@@ -52,7 +53,7 @@ from orbit_lite.rpc.wire.status import ErrorCode
 from orbit_lite.telemetry.metrics import BATCH, Histogram, MethodStats
 
 if TYPE_CHECKING:
-    from orbit_lite.rpc.server._threads.pool import ThreadPool
+    from orbit_lite.rpc.server._server_threads import ServerThreads
 
 __all__ = ["ServedMethod", "ServerCall"]
 
@@ -100,7 +101,7 @@ class ServedMethod:
         stats: counts the method's calls, and measures its messages. None keeps no statistics.
     """
 
-    __slots__ = ("_thread_pool", "decode", "frame", "frame_packed", "max_send_size", "max_size", "method", "stats")
+    __slots__ = ("_threads", "decode", "frame", "frame_packed", "max_send_size", "max_size", "method", "stats")
 
     def __init__(
         self,
@@ -113,8 +114,8 @@ class ServedMethod:
     ) -> None:
         self.method = method
         self.stats = stats
-        #: Returns the threads for a handler with `in_thread`. The server sets it.
-        self._thread_pool: Callable[[], ThreadPool] | None = None
+        #: The threads for a handler with `in_thread`. The server sets them.
+        self._threads: ServerThreads | None = None
         self.max_size = max_size
         self.max_send_size = max_send_size or max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)
@@ -149,11 +150,14 @@ class ServerCall(Generic[Q, R]):
     __slots__ = (
         "__dict__",
         "__weakref__",
+        "_closers",
         "_context",
         "_frame",
+        "_has_had_job",
         "_has_initial_metadata",
         "_head",
         "_head_sent",
+        "_is_in_guard",
         "_is_standing",
         "_may_send_now",
         "_on_abandoned",
@@ -212,6 +216,9 @@ class ServerCall(Generic[Q, R]):
         self._may_send_now = False  # whether the stream is open and no task is in the middle of a message
         self._ready: Sequence[bytes] | deque[bytes] = ()  # complete messages that the handler has not received yet
         self._context: CallContext | None = None
+        self._is_in_guard = False  # whether the call waits for a guard
+        self._has_had_job = False  # whether it has asked for a thread after its guards; kept for `max_thread_wait`
+        self._closers: dict[object, Callable[[], Awaitable[None]]] | None = None  # of its open generators in threads
         self._has_initial_metadata = self._head_sent = False
         self._received = self._sent = 0
         #: First headers of the response, and its trailers for OK. Longer if the handler has added metadata.
@@ -516,7 +523,7 @@ class ServerCall(Generic[Q, R]):
         async with self._sending:
             if self.is_over:
                 raise self._over()
-            reply = StatusReply(code, status_message or "", as_details(status_details), pairs.items())
+            reply = StatusReply(code, _text_of(status_message), as_details(status_details), pairs.items())
             await self._conclude(reply, status_details)
             self.stream.connection.outbox.flush()
 
@@ -611,18 +618,33 @@ class ServerCall(Generic[Q, R]):
             if self._has_initial_metadata and not self._head_sent:  # in one block it would count as trailing metadata
                 stream.send_headers(self.opening)
                 self._head_sent = True
-            trailers = trailer_headers(
-                reply,
-                self._note_loss,
-                head=() if self._head_sent else self._bare_head,
-                added=self.closing[len(OK_TRAILERS) :],
-                limit=stream.connection.h2.peer.max_header_list_size,
-            )
+            try:
+                trailers = self._trailers(reply)
+            except Exception as error:  # noqa: BLE001  # a status has objects of the handler, which may raise anything
+                reply = _status_of_failed_ending(error)
+                self.status = reply.status
+                trailers = self._trailers(reply)
             stream.send_headers(trailers, end=True)
         except _BROKEN:
             return  # the peer is gone
         if not stream.receive_ended:
             stream.reset(ErrorCode.NO_ERROR)  # means: send no more of the request (RFC 9113 §8.1)
+
+    def _trailers(self, reply: StatusReply) -> Headers:
+        return trailer_headers(
+            reply,
+            self._note_loss,
+            head=() if self._head_sent else self._bare_head,
+            added=self.closing[len(OK_TRAILERS) :],
+            limit=self.stream.connection.h2.peer.max_header_list_size,
+        )
+
+    async def _close_generators(self) -> None:
+        """Close the generators in threads that the handler has left open, and wait for their clean-up."""
+        async with AsyncExitStack() as closing:
+            while self._closers:
+                _, close = self._closers.popitem()
+                closing.push_async_callback(close)
 
     def _note_loss(self, error: OrbitError) -> None:
         log.warning("the status of %s is sent without some of its details or metadata: %s", self.method.path, error)

@@ -13,7 +13,7 @@ import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing
 from grpclib.exceptions import GRPCError, StreamTerminatedError  # generated services raise the first, as users do
 
 from orbit_lite._system import in_forked_child
-from orbit_lite.errors import OrbitError, Status, quote
+from orbit_lite.errors import OrbitError, Status, _as_bug, quote
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.wire.details import as_details
 from orbit_lite.rpc.wire.errors import Internal, StatusReply, told_to_caller
@@ -35,11 +35,9 @@ def _is_bug(exception: BaseException) -> bool:
     return not isinstance(exception, GRPCError)
 
 
-def _misuse(message: str) -> Internal:
+def _misuse(message: str) -> OrbitError:
     """Return the error for a handler that has broken a rule of gRPC. The caller sees `message`."""
-    error = Internal(message)
-    error._is_bug = True
-    return error
+    return _as_bug(Internal(message))
 
 
 def status_of(exception: BaseException) -> StatusReply:
@@ -54,14 +52,33 @@ def status_of(exception: BaseException) -> StatusReply:
     """
     if _is_bug(exception):
         return _status_of_bug(exception, _log_bug(exception))
+    try:
+        return _status_of_refusal(exception)
+    except Exception as error:  # noqa: BLE001  # a refusal has objects of the handler, which may raise anything
+        return _status_of_failed_ending(error)
+
+
+def _status_of_refusal(exception: BaseException) -> StatusReply:
     if isinstance(exception, OrbitError):
         told = told_to_caller(exception)
         text = exception.description if told else exception.message
         # An error with a peer comes from another server's reply; its metadata does not belong to this call.
         metadata = (*exception.metadata, *told) if exception.peer is None else ()
-        return StatusReply(exception.code, text, as_details(exception.details), metadata)
+        return StatusReply(Status(exception.code), _text_of(text), as_details(exception.details), metadata)
     refusal = cast(GRPCError, exception)
-    return StatusReply(Status(refusal.status.value), refusal.message or "", as_details(refusal.details))
+    return StatusReply(Status(refusal.status.value), _text_of(refusal.message), as_details(refusal.details))
+
+
+def _text_of(message: object) -> str:
+    """Return the text of a status for any value that a handler has passed."""
+    if isinstance(message, str):  # `str` would give the name of an enum's member
+        return message
+    return "" if message is None else str(message)
+
+
+def _status_of_failed_ending(error: Exception) -> StatusReply:
+    """Log why a handler's status cannot be sent, and return the status to send instead."""
+    return StatusReply(Status.INTERNAL, f"the handler's status cannot be sent; reference {_log_bug(error)}")
 
 
 def _log_late(exception: BaseException) -> None:

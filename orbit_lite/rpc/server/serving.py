@@ -42,11 +42,12 @@ from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
-from orbit_lite.rpc.method import Method, is_health
+from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server._app import ServerApp, server_arguments
-from orbit_lite.rpc.server._def_handlers import ServerThreads, advise
+from orbit_lite.rpc.server._def_handlers import advise
 from orbit_lite.rpc.server._guards import run_guards
+from orbit_lite.rpc.server._server_threads import ServerThreads
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import _log_late, status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
@@ -178,7 +179,7 @@ class Server:
         handlers = list(handlers)
         self._task_lists = [handler.__tasks__ for handler in handlers if hasattr(handler, "__tasks__")]
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
-        self._threads = ServerThreads(self.config.max_threads)
+        self._threads = ServerThreads(self.config, self._routes, self.queue)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
         self._connections: set[Connection] = set()
         self._make: Callable[[], Connection] | None = None
@@ -437,8 +438,8 @@ class Server:
         finally:
             stream.release()
 
-    def _start(self, stream: Stream, head: RequestHead, route: Route) -> None:
-        """Run a new call's handler in a task of its own.
+    def _start(self, stream: Stream, head: RequestHead, route: Route) -> asyncio.Task[None] | None:
+        """Run a new call's handler in a task of its own. Return that task, or None if it has ended already.
 
         If the whole request has arrived, the task starts eagerly where possible, instead of in a later loop iteration.
         """
@@ -453,13 +454,14 @@ class Server:
         loop = stream.loop
         task = start_now(loop, work) if stream.receive_ended and may_start_now(loop) else create_task(work, loop=loop)
         if call.has_ended:
-            return
+            return None
         call.task = task
         self._calls[task] = call
         if (deadline := call.deadline) is not None and not call.is_over:
             if self._expiry is None:
                 self._expiry = Expiry(stream.loop, self._calls.values)
             self._expiry.add(call, deadline.at)
+        return task
 
     def _prepare(self, method: Method) -> ServedMethod:
         served = ServedMethod(
@@ -469,8 +471,7 @@ class Server:
             packed=self._packed,
             stats=self.stats.method(method.path) if self._counts else None,
         )
-        pool = method.path if is_health(method.path) else "handlers"  # a health check waits for no other method
-        served._thread_pool = partial(self._threads.pool, pool)
+        served._threads = self._threads
         return served
 
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
@@ -483,7 +484,9 @@ class Server:
             enter_call(call)
             if route.guards and (pending := run_guards(route.guards, call)) is not None:
                 route.shortcut = None  # a shortcut cannot wait
+                call._is_in_guard = True
                 await pending.wait()
+                call._is_in_guard = False
                 if call.is_over:  # a guard has sent a status itself, or has caught its cancellation
                     return
             backlog = stream.connection.backlog
@@ -497,7 +500,11 @@ class Server:
             elif self._interceptors:
                 await self._intercepted(call, route.func)
             else:
-                await route.func(call)
+                try:
+                    await route.func(call)
+                finally:
+                    if call._closers:
+                        await call._close_generators()
             if not call.finish_at_once():
                 await call.flush_reply()
                 call.finish(call.ok())
@@ -521,7 +528,11 @@ class Server:
         async with contextlib.AsyncExitStack() as around:
             for interceptor in self._interceptors:
                 await around.enter_async_context(interceptor(call))
-            await handler(call)
+            try:
+                await handler(call)
+            finally:
+                if call._closers:
+                    await call._close_generators()
 
     def _ended(self, call: ServerCall[Any, Any]) -> None:
         if call.task is None:
@@ -647,14 +658,11 @@ class Server:
 
     async def _wait_for(self, tasks: set[asyncio.Task[None]]) -> None:
         """Wait until cancelled handlers have cleaned up and their threads have returned, at most cancel_grace."""
-        threads = self._threads.endings()
-        if not tasks and not threads:
-            return
-        _, stuck = await asyncio.wait({*tasks, *threads}, timeout=self.config.cancel_grace)
-        for ending in stuck.intersection(threads):
-            ending.cancel()
-            log.warning("%s still runs in its thread; the server stops without it", threads[ending])
-        for task in tasks & stuck:
+        if awaited := {*tasks, *self._threads.endings()}:
+            await asyncio.wait(awaited, timeout=self.config.cancel_grace)
+        if await self._threads.give_up() and tasks:
+            await asyncio.wait(tasks, timeout=CLOSE_GRACE)  # only now can their interceptors exit
+        for task in [task for task in tasks if not task.done()]:
             name = self._calls[task].method.path if task in self._calls else task.get_name()
             log.warning("handler of %s did not end when cancelled", name)
 

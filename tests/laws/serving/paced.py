@@ -21,6 +21,8 @@ PAUSE = 0.05
 class Paced:
     """A connection. Its receive buffer is small, so that the server's system sees each read."""
 
+    service = "laws.Probe"
+
     def __init__(self, port, caller):
         self.caller = caller
         self.server_port = port
@@ -63,7 +65,7 @@ class PacedHttp(Paced):
         is_chunked = self.caller.endswith("chunked")
         headers |= {"transfer-encoding": "chunked"} if is_chunked else {"content-length": len(self.unsent)}
         lines = "".join(f"{name}: {value}\r\n" for name, value in (headers | metadata).items())
-        self.socket.sendall(f"POST /laws.Probe/{kind.name} HTTP/1.1\r\nhost: localhost\r\n{lines}".encode())
+        self.socket.sendall(f"POST /{self.service}/{kind.name} HTTP/1.1\r\nhost: localhost\r\n{lines}".encode())
         if len(lines) > PIECE:
             time.sleep(PAUSE)
         self.socket.sendall(b"\r\n")
@@ -106,7 +108,8 @@ class PacedNative(Paced):
 
     def begin(self, kind, request, metadata, timeout=None):
         headers, self.unsent = http_request("web", kind, [bytes(request)], timeout)
-        head = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": f"/laws.Probe/{kind.name}"}
+        path = f"/{self.service}/{kind.name}"
+        head = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": path}
         head |= headers | {"content-type": "application/grpc", "te": "trailers"} | metadata
         self._id = self.h2.get_next_available_stream_id()
         self.h2.send_headers(self._id, [(name, str(value)) for name, value in head.items()])

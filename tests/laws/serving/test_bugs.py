@@ -39,6 +39,11 @@ async def test_a_bug_is_logged_and_is_the_servers_fault(cell, kind):
         await check_bug(cell, bug, status, kind)
 
 
+async def test_the_wrong_kind_of_channel_is_a_bug(cell):
+    for bug in ("blocking channel on the loop", "blocking channel in an async stub", "channel of the loop in a thread"):
+        await check_bug(cell, bug, "INTERNAL")
+
+
 async def test_a_unary_method_with_another_number_of_replies_has_a_bug(cell):
     await check_bug(cell, "two replies", "INTERNAL")
     logged = "requires a single message" if cell.served.way == "grpclib" else "returned without a reply"

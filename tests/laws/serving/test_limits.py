@@ -32,8 +32,8 @@ APP = "limited:sizes"
 REFERENCE = Path(__file__).parents[3] / "docs/reference/plain-http.md"
 #: A row of its table: the settings, whether they apply under an ASGI server and on --http-port, and a note.
 ROW = re.compile(r"^\| (`.*?) \| (yes|no) \| (yes|no) \|(.*)\|$", re.MULTILINE)
-#: The settings that have a test. `report_load` is no limit, and other files of this folder check the other two.
-TESTED = {"report_load", "tcp_keepalive", "max_threads"}
+#: The settings that have a test. `report_load` is no limit, and other files of this folder check the others.
+TESTED = {"report_load", "tcp_keepalive", "max_threads", "max_thread_wait"}
 #: Replies that are larger than the buffers of a socket.
 LARGE = {
     "one": {"kind": UNARY, "size": 8_000_000},

@@ -1,6 +1,7 @@
 """The laws of serving hold for handlers with `in_thread`."""
 
 import asyncio
+from urllib.request import urlopen
 
 import pytest
 
@@ -72,6 +73,38 @@ async def test_a_call_above_max_threads_waits_and_never_begins_if_it_expires(cel
     assert "began wait-late" not in served.events
 
 
+@pytest.mark.parametrize("app", ["threaded:guarded"])
+async def test_a_guard_in_a_thread_gets_its_call(cell, kind):
+    skip_grpclib(cell.served.way)
+    assert await texts(cell, kind, "a", metadata={"user": "ada"})
+    assert (await cell.call(kind, metadata={"user": "eve"})).status == "PERMISSION_DENIED"
+
+
+@pytest.mark.parametrize("app", ["threaded:guarded"])
+async def test_a_call_is_shed_after_max_thread_wait_unless_it_is_critical(cell):
+    served, name, ada = cell.served, f"wait-{cell.caller}", {"user": "ada"}
+    skip_grpclib(served.way)
+    if served.way == "workers" and cell.caller != "native":
+        pytest.skip("each worker has its own threads, and each of these calls may reach another worker")
+    first = asyncio.create_task(cell.call(UNARY, [Note(name)], metadata=ada))
+    await served.until(lambda: f"began {name}" in served.events)
+    critical = asyncio.create_task(cell.call(metadata=ada | {"orbit-critical": "1"}))
+    assert (await cell.call(UNARY, [Note("wait-late")], metadata=ada)).status == "UNAVAILABLE"
+    await served.until(lambda: "max_thread_wait" in served.log)
+    if served.way in ("run", "workers"):
+        await served.until(lambda: metric(served, "orbit_server_calls_waiting_for_thread") == 1)
+        assert metric(served, "orbit_server_busy_threads") == 1
+        assert metric(served, "orbit_server_shed_total") >= 1
+    (served.folder / name).touch()
+    assert (await first).status == (await critical).status == "OK"
+    assert "began wait-late" not in served.events
+
+
+def metric(served, name):
+    with urlopen(f"http://127.0.0.1:{served.http_port}/metrics") as response:
+        return sum(float(line.split()[-1]) for line in response if line.startswith(name.encode()))
+
+
 @pytest.mark.slow
 @needs.signals
 async def test_a_stuck_thread_does_not_keep_the_process_alive(way, tmp_path):
@@ -81,6 +114,7 @@ async def test_a_stuck_thread_does_not_keep_the_process_alive(way, tmp_path):
             await leave_a_thread(cell, "wait")
         assert served.stop() == 0
     assert way == "grpclib" or served.log.count("Threaded.unary_unary still runs in its thread") == 1
+    assert "did not end when cancelled" not in served.log
 
 
 @pytest.mark.slow

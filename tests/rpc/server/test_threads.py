@@ -15,8 +15,10 @@ from betterproto.grpc.grpclib_server import ServiceBase as BetterprotoBase
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.codec.generated import ServiceBase
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, Executed, LoadShed
 from orbit_lite.rpc import (
+    AsgiServer,
+    BlockingChannel,
     Cancelled,
     Channel,
     Deadline,
@@ -46,8 +48,8 @@ def service(function, kind=UNARY):
 
 
 @asynccontextmanager
-async def serving(*services, **config):
-    async with Server(services, config=ServerConfig(**config)) as server:
+async def serving(*services, interceptors=(), **config):
+    async with Server(services, interceptors=interceptors, config=ServerConfig(**config)) as server:
         await server.start("127.0.0.1", 0)
         async with Channel("127.0.0.1", server.port) as channel:
             yield server, channel
@@ -105,16 +107,171 @@ async def test_a_thread_whose_caller_has_left_keeps_its_place_and_context_and_it
             return HealthCheckResponse(status=1)
 
     async with serving(service(block), Health(), max_threads=1) as (server, channel):
-        for request in b"first", b"second":
-            asking = asyncio.create_task(ask(channel, request, timeout=PATIENCE))
-            await until(lambda: begun and server.in_flight)
-            asking.cancel()
-            await until(lambda: not server.in_flight)
+        first = asyncio.create_task(ask(channel, b"first", timeout=PATIENCE))
+        await until(lambda: begun)
+        first.cancel()
+        second = asyncio.create_task(ask(channel, b"second", timeout=PATIENCE))
+        await until(lambda: server.in_flight == 2)
+        second.cancel()
+        await until(lambda: server.in_flight == 1)
         assert (await HealthStub(channel).check(HealthCheckRequest())).status == 1
         assert not seen
         release.set()
         await until(lambda: "raise ZeroDivisionError" in caplog.text)
     assert (begun, seen) == ([b"first"], [(PATH, True)])
+
+
+class Blocker:
+    """A handler that waits for `release` if its request is b"block", and an interceptor. Both record their steps."""
+
+    def __init__(self):
+        self.release = threading.Event()
+        self.steps = []
+
+    def handle(self, request):
+        self.steps.append(request)
+        if request == b"block":
+            self.release.wait(PATIENCE)
+            self.steps.append("returned")
+        return request
+
+    @asynccontextmanager
+    async def intercept(self, call):
+        self.task = asyncio.current_task()
+        try:
+            yield
+        finally:
+            await asyncio.sleep(0.01)
+            self.steps.append("exited")
+
+    async def begin(self, channel):
+        asking = asyncio.create_task(ask(channel, b"block"))
+        await until(lambda: self.steps)
+        return asking
+
+
+@pytest.fixture
+def blocker():
+    blocker = Blocker()
+    yield blocker
+    blocker.release.set()
+
+
+async def test_no_repeated_cancellation_lets_an_interceptor_exit_before_the_thread(blocker):
+    async with serving(service(blocker.handle), interceptors=[blocker.intercept]) as (_, channel):
+        asking = await blocker.begin(channel)
+        for _ in range(3):
+            blocker.task.cancel()
+            await asyncio.sleep(0.01)
+        blocker.release.set()
+        with pytest.raises(Cancelled):
+            await asking
+    assert blocker.steps == [b"block", "returned", "exited"]
+
+
+async def test_interceptors_exit_when_a_stopping_server_gives_the_thread_up(blocker):
+    before = asyncio.all_tasks()
+    async with serving(service(blocker.handle), interceptors=[blocker.intercept], cancel_grace=0) as (_, channel):
+        (await blocker.begin(channel)).cancel()
+    assert blocker.steps == [b"block", "exited"]
+    assert "in_thread" not in [task.get_name() for task in asyncio.all_tasks() - before]
+
+
+def test_a_stuck_thread_does_not_keep_the_loop_of_a_mounted_server_from_ending(blocker, caplog):
+    httpx = pytest.importorskip("httpx")
+    server = AsgiServer([service(blocker.handle)], config=ServerConfig(cancel_grace=0.01))
+
+    async def main():
+        client = httpx.AsyncClient(transport=httpx.ASGITransport(server), headers={"content-type": "application/proto"})
+        asking = asyncio.create_task(client.post(f"http://localhost{PATH}", content=b"block"))
+        await until(lambda: blocker.steps)
+        return asking
+
+    assert asyncio.run(main()).cancelled()
+    server.close()
+    assert blocker.steps == [b"block"]
+    assert caplog.text.count("still runs in its thread") == 1
+
+
+async def test_a_thread_whose_caller_has_left_keeps_no_stream_of_the_connection(blocker):
+    async with serving(service(blocker.handle), max_concurrent_streams=1) as (_, channel):
+        (await blocker.begin(channel)).cancel()
+        await asyncio.sleep(0.05)
+        assert await ask(channel, b"next") == [b"next"]
+        assert "returned" not in blocker.steps
+        blocker.release.set()
+
+
+class HealthLike(HealthBase):
+    """A generated service at a path that is not critical."""
+
+    def __mapping__(self):
+        return {"/test.Service/Check": super().__mapping__()["/grpc.health.v1.Health/Check"]}
+
+
+class InThread(HealthLike):
+    @in_thread
+    def check(self, request):
+        raise AssertionError
+
+
+class PartlyInThread(HealthLike):
+    async def check(self, request):
+        return await InThread().check(request)
+
+
+@pytest.mark.parametrize(("other", "executed"), [(InThread(), Executed.NO), (PartlyInThread(), Executed.MAYBE)])
+async def test_a_shed_call_is_not_executed_unless_its_handler_has_begun(blocker, other, executed):
+    async with serving(service(blocker.handle), other, max_threads=1, max_thread_wait=0.01) as (_, channel):
+        asking = await blocker.begin(channel)
+        for path, expected in (PATH, Executed.NO), ("/test.Service/Check", executed):
+            with pytest.raises(LoadShed) as shed:
+                await channel.unary_unary(path, b"", bytes)
+            assert shed.value.executed is expected
+        blocker.release.set()
+        await asking
+    assert blocker.steps == [b"block", "returned"]
+
+
+async def test_the_clean_up_of_a_shed_call_is_not_shed(blocker):
+    @asynccontextmanager
+    async def clean_up_in_thread(call):
+        try:
+            yield
+        except LoadShed:
+            asyncio.get_running_loop().call_later(0.05, blocker.release.set)
+            await in_thread(blocker.handle)("cleaned")
+            raise
+
+    limits = {"max_threads": 1, "max_thread_wait": 0.01}
+    async with serving(service(blocker.handle), interceptors=[clean_up_in_thread], **limits) as (_, channel):
+        asking = await blocker.begin(channel)
+        with pytest.raises(LoadShed):
+            await ask(channel)
+        await asking
+    assert blocker.steps == [b"block", "returned", "cleaned"]
+
+
+async def test_calls_that_expire_in_the_queue_cause_one_warning(blocker, caplog):
+    async with serving(service(blocker.handle), max_threads=1) as (_, channel):
+        asking = await blocker.begin(channel)
+        async with asyncio.timeout(PATIENCE):
+            while not caplog.text:
+                await asyncio.gather(*[ask(channel, timeout=0.1) for _ in range(5)], return_exceptions=True)
+        blocker.release.set()
+        await asking
+    assert caplog.text.count("set max_thread_wait") == 1
+
+
+async def test_a_coroutine_opens_a_blocking_channel_for_the_threads():
+    async with serving(service(bytes.upper)) as (supplier, _):
+        async with (
+            BlockingChannel("127.0.0.1", supplier.port) as blocking,
+            serving(service(blocking.unary_unary(PATH))) as (_, channel),
+        ):
+            assert await ask(channel, b"a") == [b"A"]
+            (thread,) = [thread for thread in threading.enumerate() if thread.name.endswith(f":{supplier.port}")]
+        assert not thread.is_alive()
 
 
 @pytest.mark.parametrize("base", [ServiceBase, BetterprotoBase])
@@ -272,10 +429,20 @@ assert asyncio.run(connect())[1] is first
 wrapper.close_at = wrapper.settings_dict["CONN_MAX_AGE"] = 0
 assert asyncio.run(connect())[1] is not first, "not closed before the handler"
 assert wrapper.connection is None, "not closed after the handler"
+
+import django
+from django.utils import timezone, translation
+
+django.setup()
+locale = in_thread(lambda: (timezone.get_current_timezone_name(), translation.gettext("March")))
+default = asyncio.run(locale())
+with timezone.override(timezone.get_fixed_timezone(60)), translation.override("fr"):
+    assert asyncio.run(locale()) == ("+0100", "mars")
+assert asyncio.run(locale()) == default
 """
 
 
-def test_stale_connections_of_django_are_closed_around_a_handler(tmp_path):
+def test_a_handler_has_djangos_time_zone_and_language_and_no_stale_connection(tmp_path):
     pytest.importorskip("django")
     done = subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
-from functools import cache, wraps
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
+from functools import cache, partial, wraps
 from types import CoroutineType
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
@@ -34,6 +34,7 @@ def in_thread(method: Callable[..., Any]) -> Callable[..., Any]:
 
     A stream of requests comes as a blocking iterator. For a stream of replies, write a generator. Each call stays on
     one thread, and has its context variables there. `ServerConfig.max_threads` limits the threads of a server.
+    If a call is cancelled, its interceptors exit only after the method has returned.
 
     Raises TypeError for an `async def`.
     """
@@ -88,32 +89,33 @@ class _Invocation(Coroutine[Any, Any, Any], AsyncIterator[Any]):
 
 
 async def _reply(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    pool = _pool_of(_served_call())
+    call = _served_call()
     job = Job(method, args, kwargs, streams=False)
-    pool.submit(job)
+    _submit(job, call)
     try:
         return await job.next_reply()
     finally:
         job.leave()
-        pool.withdraw(job)
+        if not job.has_finished:
+            await _end(job, call)
 
 
 async def _replies(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncGenerator[Any]:
     call = _served_call()
-    pool = _pool_of(call)
     job = Job(method, args, kwargs, streams=True)
-    pool.submit(job)
-    task = call.task if call is not None and call.task is asyncio.current_task() else None
-    if task is not None:  # betterproto's own base class leaves this generator to the garbage collector
-        task.add_done_callback(job.leave)
+    _submit(job, call)
+    closers: dict[object, Callable[[], Awaitable[None]]] = {}
+    if call is not None and call.task is asyncio.current_task():
+        closers = call._closers = call._closers or {}
+    closers[job] = partial(_end, job, call)  # betterproto's own base class leaves this generator open
     try:
         while (reply := await job.next_reply()) is not END:
             yield reply
     finally:
-        job.leave()
-        pool.withdraw(job)
-        if task is not None:
-            task.remove_done_callback(job.leave)
+        try:
+            await _end(job, call)
+        finally:
+            closers.pop(job, None)
 
 
 def _served_call() -> ServerCall[Any, Any] | None:
@@ -122,11 +124,22 @@ def _served_call() -> ServerCall[Any, Any] | None:
     return call if isinstance(call, ServerCall) else None
 
 
-def _pool_of(call: ServerCall[Any, Any] | None) -> ThreadPool:
-    served = None if call is None else call._served
-    if served is None or served._thread_pool is None:
-        return _shared_pool()
-    return served._thread_pool()
+def _submit(job: Job, call: ServerCall[Any, Any] | None) -> None:
+    if call is None or call._served._threads is None:
+        _shared_pool().submit(job)
+    else:
+        call._served._threads.submit(job, call)
+
+
+async def _end(job: Job, call: ServerCall[Any, Any] | None) -> None:
+    """Leave a job. Wait for its thread only on a server of ours, since nothing else could give a stuck thread up."""
+    job.leave()
+    if job.has_finished:
+        return
+    if call is None or call._served._threads is None:
+        _shared_pool().withdraw(job)
+    else:
+        await call._served._threads.outlast(job, call)
 
 
 @cache

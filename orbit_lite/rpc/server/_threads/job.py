@@ -14,9 +14,10 @@ from contextvars import copy_context
 from queue import SimpleQueue
 from typing import Any, Self
 
-from orbit_lite._runtime.django import close_stale_connections
+from orbit_lite._runtime.django import close_stale_connections, current_locale, in_locale
 from orbit_lite._runtime.futures import settle
 from orbit_lite.rpc.context import current_deadline, deadline_scope
+from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.failures import _log_late
 from orbit_lite.rpc.wire.errors import Cancelled, DeadlineExceeded
 
@@ -32,6 +33,10 @@ class Job:
     Args:
         args: the function's arguments. Here and in `kwargs`, an async iterator is replaced by a blocking iterator.
         streams: whether the function's result is an iterable of replies.
+
+    Attributes:
+        has_finished: whether the event loop knows that no thread runs the function, now or later.
+        timer: limits the wait for a thread. `leave` cancels it.
     """
 
     def __init__(
@@ -39,10 +44,12 @@ class Job:
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.function = function
+        self.timer: asyncio.TimerHandle | None = None
         self._requests: list[_Requests] = []
         self._args = [self._for_thread(value) for value in args]
         self._kwargs = {name: self._for_thread(value) for name, value in kwargs.items()}
         self._context = copy_context()
+        self._locale = current_locale()
         self._deadline = current_deadline()
         self._go_on: SimpleQueue[None] | None = SimpleQueue() if streams else None
         self._has_reply: asyncio.Future[None] = self.loop.create_future()
@@ -50,10 +57,12 @@ class Job:
         self._reply: Any = None
         self._error: BaseException | None = None
         self._is_left = False
-        self._is_reported = False
+        self.has_finished = False
 
     def _for_thread(self, argument: object) -> object:
         if not isinstance(argument, AsyncIterator):
+            return argument
+        if isinstance(argument, ServerCall) and argument._is_in_guard:  # for a handler, it stands for the requests
             return argument
         self._requests.append(_Requests(argument, self.loop))
         return self._requests[-1]
@@ -70,14 +79,22 @@ class Job:
             raise self._take_error(self._error)
         return self._reply
 
-    def leave(self, _: object = None) -> None:
-        """Tell the thread that nobody waits for it any more."""
+    def fail(self, error: BaseException) -> None:
+        """Let `next_reply` raise an error. The job must have been withdrawn from its pool."""
+        self._error = error
+        self._finish()
+
+    def leave(self) -> None:
+        """Tell the thread that nobody takes its replies any more."""
         self._is_left = True
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
         if self._go_on is not None:
             self._go_on.put(None)
         for requests in self._requests:
             requests.interrupt()
-        if self._is_reported:
+        if self.has_finished:
             self._log_unseen_error()
 
     def ending(self) -> asyncio.Future[None]:
@@ -86,12 +103,23 @@ class Job:
             self._ending = self.loop.create_future()
         return self._ending
 
+    async def wait_for_thread(self) -> None:
+        """Wait until the job has finished, or was given up. A cancellation takes effect only then."""
+        is_cancelled = False
+        while not self.has_finished and not self.ending().done():
+            try:
+                await asyncio.wait([self.ending()])
+            except asyncio.CancelledError:
+                is_cancelled = True
+        if is_cancelled:
+            raise asyncio.CancelledError
+
     def _wake(self) -> None:
         if not self._has_reply.done():
             self._has_reply.set_result(None)
 
     def _finish(self) -> None:
-        self._is_reported = True
+        self.has_finished = True
         self._wake()
         if self._is_left:
             self._log_unseen_error()
@@ -111,8 +139,12 @@ class Job:
     def run(self) -> None:
         """Call the function unless its call is over, and keep the outcome for `report`. Never raises."""
         try:
-            if not self._is_left:
+            if self._is_left:
+                return
+            if self._locale is None:
                 self._reply = self._context.run(self._call_in_time)
+            else:
+                self._reply = self._context.run(in_locale, self._locale, self._call_in_time)
         except BaseException as error:  # noqa: BLE001  # the handler's task raises it
             self._error = error
 

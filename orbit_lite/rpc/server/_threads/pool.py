@@ -43,20 +43,38 @@ class ThreadPool:
         self._running: set[Job] = set()
         self._idle: list[_Inbox] = []
 
-    def submit(self, job: Job) -> None:
-        """Run a job as soon as a thread is free. Raises ConfigurationError if the host allows no thread at all."""
+    @property
+    def busy(self) -> int:
+        """Number of threads that run a job."""
+        return len(self._running)
+
+    @property
+    def waiting(self) -> int:
+        """Number of jobs that wait for a thread."""
+        return len(self._waiting)
+
+    def submit(self, job: Job) -> bool:
+        """Run a job as soon as a thread is free, and return whether that is now.
+
+        Raises ConfigurationError if the host allows no thread at all.
+        """
         with self._lock:
             inbox = self._idle.pop() if self._idle else self._add_thread()
             if inbox is None:
                 self._waiting[job] = None
-            else:
-                self._running.add(job)
-                inbox.put(job)
+                return False
+            self._running.add(job)
+            inbox.put(job)
+            return True
 
-    def withdraw(self, job: Job) -> None:
-        """Forget a job if it still waits for a thread."""
+    def withdraw(self, job: Job) -> bool:
+        """Forget a job if it still waits for a thread, and return whether it did wait."""
         with self._lock:
-            self._waiting.pop(job, None)
+            if job not in self._waiting:
+                return False
+            del self._waiting[job]
+        job.has_finished = True
+        return True
 
     def endings(self) -> dict[asyncio.Future[None], str]:
         """Return a future for the end of each running job of this event loop, with the name of the job's function.

@@ -115,7 +115,13 @@ class AsgiServer(Server):
         backlog.owner = peer.host
         stream = Carrier(flow, self._settings, backlog, peer, self._unpacker).open()
         stream.head = request.block
-        return await flow.serve(stream, self._accept, receive, send, self.config.stall_timeout)
+        try:
+            return await flow.serve(stream, self._accept, receive, send, self.config.stall_timeout)
+        finally:  # next, the host application frees what it has opened for the request
+            handler = flow.handler
+            flow.handler = None  # breaks a cycle
+            if handler is not None and not handler.done() and stream.loop.is_running():
+                await asyncio.wait([handler], timeout=self.config.cancel_grace)
 
     async def __aenter__(self) -> AsgiServer:
         return self
@@ -203,14 +209,15 @@ class AsgiServer(Server):
         served.method = method  # guards and interceptors see the real classes
         return replace(route, served=served)
 
-    def _start(self, stream: Stream, head: RequestHead, route: Route) -> None:
+    def _start(self, stream: Stream, head: RequestHead, route: Route) -> asyncio.Task[None] | None:
         flow = cast(object, stream.h2)
         if not isinstance(flow, ServerFlow):
-            super()._start(stream, head, route)
-        elif _is_duplex(route):
+            return super()._start(stream, head, route)
+        if _is_duplex(route):
             self._refuse_with(stream, _NO_DUPLEX, head.path)
         else:
-            super()._start(stream, head, self._json_routes[head.path] if flow.is_json else route)
+            flow.handler = super()._start(stream, head, self._json_routes[head.path] if flow.is_json else route)
+        return flow.handler
 
     def _origin_of(self, headers: dict[str, str]) -> str | None:
         origin = headers.get("origin")

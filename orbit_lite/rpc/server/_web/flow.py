@@ -35,11 +35,15 @@ class ServerFlow(Flow):
         scope: the request's ASGI scope.
         origin: the request's origin if it is allowed, else None.
         is_json: whether the call's messages are JSON.
+
+    Attributes:
+        handler: the task of the call's handler, if that has started.
     """
 
     def __init__(self, scope: Mapping[str, Any], form: Form, origin: str | None, *, is_json: bool) -> None:
         self.asgi_scope = scope
         self.is_json = is_json
+        self.handler: asyncio.Task[None] | None = None
         self._form = form
         self._origin = origin
         self._head: Headers = ()

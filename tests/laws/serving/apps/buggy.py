@@ -7,7 +7,8 @@ from probe import Note, Probe, record
 
 from orbit_lite import codec
 from orbit_lite.errors import ConversionError
-from orbit_lite.rpc import ServerApp
+from orbit_lite.rpc import BlockingChannel, Channel, Server, ServerApp, in_thread
+from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 
 
 class Buggy(Probe):
@@ -28,6 +29,16 @@ class Buggy(Probe):
                 codec.encode(Note(7))
             case "wrong metadata":
                 await stream.send_initial_metadata(metadata={"Not A Name": "secret"})
+            case "blocking channel on the loop":
+                BlockingChannel(path="unused").unary_unary("/laws.Probe/UNARY_UNARY")(b"")
+            case "blocking channel in an async stub":
+                await HealthStub(BlockingChannel(path="unused")).check(HealthCheckRequest())
+            case "channel of the loop in a thread":
+                async with Server([]) as supplier:
+                    await supplier.start("127.0.0.1", 0)
+                    async with Channel("127.0.0.1", supplier.port) as channel:
+                        await channel.connect()
+                        await in_thread(asyncio.run)(HealthStub(channel).check(HealthCheckRequest()))
             case "two replies":
                 await stream.send_message(Note())
                 await stream.send_message(Note())

@@ -11,6 +11,8 @@ import pkgutil
 import signal
 import sys
 
+from probe import record
+
 from orbit_lite import rpc
 
 DRAIN_TIMEOUT = float(os.environ.get("DRAIN_TIMEOUT", "30"))
@@ -53,7 +55,13 @@ async def on_uvicorn(app, address):
             print(json.dumps({"event": "ready", "port": None, "http_url": url}), flush=True)
 
     signal.signal(signal.SIGTERM, lambda *_: None)  # uvicorn raises the signal again when it has stopped
-    asgi = rpc.AsgiServer(app.services, **arguments_of(app))
+    server = rpc.AsgiServer(app.services, **arguments_of(app))
+
+    async def asgi(scope, receive, send):
+        await server(scope, receive, send)
+        if name := dict(scope.get("headers", ())).get(b"recorded-as"):
+            record(f"{name.decode()} asgi")
+
     config = uvicorn.Config(
         asgi, address, 0, ws="none", log_config=None, access_log=False, timeout_graceful_shutdown=DRAIN_TIMEOUT
     )

@@ -73,5 +73,13 @@ def remember_user(call):
 
 
 app = ServerApp([Threaded(), Bare()], guard=remember_user, config=ServerConfig(max_threads=1, cancel_grace=0.2))
+
+
+@in_thread
+def check_user(call):
+    return call.metadata.get("user") == "ada"
+
+
+guarded = ServerApp([Threaded()], guard=check_user, config=ServerConfig(max_threads=1, max_thread_wait=0.05))
 #: An ASGI server tells its application no time for a drain, so threads get `cancel_grace`.
 patient = ServerApp([Threaded()], config=ServerConfig(cancel_grace=60))
