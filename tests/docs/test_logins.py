@@ -1,11 +1,16 @@
 """The recipes of docs/grpc/web.md for Starlette and Django, under uvicorn and with the login pages that users add."""
 
+import asyncio
+import random
 import re
+import shutil
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
+from orbit_lite.rpc import Channel
 from tests import needs
 from tests.interop.web.conftest import ROOT, run_python, serving
 
@@ -75,6 +80,58 @@ def pair_up(request):
 
 urlpatterns = [path("login", log_in), path("pair-up", pair_up)]
 """
+BANK_SETTINGS = """
+DATABASES["default"].update(NAME="bank", OPTIONS={"pool": {"min_size": 4, "max_size": 4}})
+"""
+BANK_URLS = """
+from django.conf import settings
+from django.db import connection
+from django.http import JsonResponse
+
+def state(request):
+    from mysite.asgi import rpc
+    return JsonResponse({"calls": rpc.in_flight, "free": connection.pool.get_stats()["pool_available"]})
+
+def rotate_key(request):
+    settings.SECRET_KEY_FALLBACKS = [settings.SECRET_KEY]
+    settings.SECRET_KEY = "y"
+    return HttpResponse()
+
+urlpatterns += [path("state", state), path("rotate-key", rotate_key)]
+"""
+BANK = """
+import asyncio, time
+from asgiref.sync import sync_to_async
+from django.db import connection, transaction
+from orbit_lite.rpc import current_call, in_thread
+from shop_proto.shop import Item, ShopBase
+
+def book(account, cents):
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO bookings VALUES (%s, %s)", [account, cents])
+
+@transaction.atomic
+def transfer(kind):
+    book(kind, -30)
+    time.sleep(0.05)
+    book(kind, 30)
+    if current_call().served().is_abandoned:
+        book(f"left {kind}", 0)
+
+class Shop(ShopBase):
+    @in_thread
+    def get(self, query):
+        transfer("thread")
+        return Item(name="tea", cents=450)
+
+    async def search(self, query):
+        try:
+            await sync_to_async(transfer)("async")
+            yield Item()
+        finally:
+            await asyncio.sleep(0.01)
+            await sync_to_async(book)("audit", 0)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -133,3 +190,49 @@ def test_calls_beside_django_need_a_login_outlive_a_restart_of_the_database_and_
         client.get("/pair-up").raise_for_status()  # now a call's query waits for the query of a second call
         with ThreadPoolExecutor(2) as threads:
             assert list(threads.map(get_tea, [client, client])) == [TEA, TEA]
+
+
+async def leave_at_random(client, callers):
+    """Let callers of both methods leave, at moments within the time that a call takes."""
+    moments = random.Random(0)
+    cookie = {"cookie": f"sessionid={client.cookies['sessionid']}"}
+    at_once = asyncio.Semaphore(10)
+
+    async def call(method, patience):
+        async with at_once:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(channel.unary_unary(f"/shop.Shop/{method}", b"", bytes), patience)
+
+    async with Channel.from_url(f"grpc-web+{client.base_url}/rpc", metadata=cookie) as channel:
+        began = time.monotonic()
+        await asyncio.gather(*[call(method, None) for method in ["Get", "Search"] * 5])
+        longest = time.monotonic() - began
+        methods = ["Get", "Search"] * (callers // 2)
+        await asyncio.gather(*[call(method, moments.uniform(0, longest)) for method in methods])
+
+
+def test_djangos_pool_outlives_callers_that_leave_and_a_login_outlives_a_new_key(project, postgres, tmp_path):
+    pytest.importorskip("django")
+    pytest.importorskip("psycopg_pool")
+    psycopg = pytest.importorskip("psycopg")
+    site = shutil.copytree(project, tmp_path / "site")
+    (site / "mysite/settings.py").write_text(DJANGO_SETTINGS.format(port=postgres.port) + BANK_SETTINGS, "utf-8")
+    (site / "mysite/urls.py").write_text(DJANGO_URLS + BANK_URLS, "utf-8")
+    (site / "service.py").write_text(BANK, "utf-8")
+    postgres.sql("create database bank")
+    run_python(site, "-m", "django", "migrate", "--settings=mysite.settings")
+    with (
+        psycopg.connect(postgres.url, dbname="bank", autocommit=True) as bank,
+        logged_in("mysite.asgi:application", site) as client,
+    ):
+        bank.execute("CREATE TABLE bookings (account text, cents integer)")
+        asyncio.run(leave_at_random(client, 200))
+        until = time.monotonic() + 60
+        while (state := client.get("/state").json()) != {"calls": 0, "free": 4}:
+            assert time.monotonic() < until, state
+            time.sleep(0.1)
+        balances = dict(bank.execute("SELECT account, sum(cents) FROM bookings GROUP BY account"))
+        assert balances == dict.fromkeys(["thread", "async", "left thread", "left async", "audit"], 0)
+
+        client.get("/rotate-key").raise_for_status()
+        assert [get_tea(client), get_tea(client)] == [TEA, TEA]
