@@ -305,7 +305,8 @@ class Backlog(Watchers):
         finally:
             self.load.queued -= 1
             del self._turns[turn]
-            turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
+            if not turn.cancelled():  # else it had no turn to pass on
+                turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
 
     def give_turn(self) -> None:
         """Wake one of the new calls that wait in `wait_for_turn` because memory is short.
@@ -314,7 +315,7 @@ class Backlog(Watchers):
         `give_turn` again, so the other calls follow one by one.
         """
         busy = self.busy_methods()
-        turn = next((turn for turn, method in self._turns.items() if method not in busy), None)
+        turn = next((turn for turn, method in self._turns.items() if method not in busy and not turn.cancelled()), None)
         if turn is not None and not turn.done():
             turn.set_result(None)
 
