@@ -197,8 +197,9 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1320": Explanation(
         "LoadShed",
-        "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server has refused this "
-        "call, or the client has held it back. The call did not run.",
+        "Calls keep waiting longer than `max_queue_time` for the server's event loop, or this call has waited "
+        "`max_thread_wait` for a thread. The server has refused this call, or the client has held it back. The call "
+        "did not run, unless `executed` says otherwise.",
         "`orbit-lite top` shows the busy actor types; `orbit_server_shed_total` counts the calls.",
         "Add nodes or shards, or move blocking work to threads. Calls of actors are retried until their timeout.",
     ),

@@ -129,7 +129,8 @@ def run(
 
     When calls succeed, it prints a line on stdout; with --json, an object with url, port, http_url, pid and services.
 
-    SIGTERM or Ctrl-C lets running calls finish. A second signal stops the command at once.
+    SIGTERM or Ctrl-C lets running calls finish. A second signal stops the command at once, except for a SIGTERM
+    within a second of the first SIGTERM.
     """
     log_level = log_level or ("debug" if dev_mode else "info")
     settings = Settings(reflection=not no_reflection, log_level=log_level, **options)

@@ -51,8 +51,8 @@ def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any)
     When the node listens, it prints a line on stdout; with --json, an object with node_id, url, port, http_url and pid.
     It may still wait for its cluster or database then: `orbit-lite health` tells when it is ready.
 
-    SIGTERM or Ctrl-C lets running calls finish, and then stops the node. A second signal stops it at once. SIGHUP
-    reloads the log level and the seed nodes.
+    SIGTERM or Ctrl-C lets running calls finish, and then stops the node. A second signal stops it at once, except for
+    a SIGTERM within a second of the first SIGTERM. SIGHUP reloads the log level and the seed nodes.
     """
     limit_pauses()
     allow_more_files()
