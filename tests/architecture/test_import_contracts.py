@@ -317,6 +317,7 @@ SHELLS = {
     "orbit_lite.rpc.server.queueing",
     "orbit_lite.rpc.server.reporting",
     "orbit_lite.rpc.server._on_grpclib",
+    "orbit_lite.rpc.server._server_threads",
     "orbit_lite.rpc.server.routes",
     "orbit_lite.rpc.server.serving",
     "orbit_lite.rpc.server.shortcut",

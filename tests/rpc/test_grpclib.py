@@ -297,6 +297,17 @@ async def test_a_codec_refuses_a_request_with_a_status_of_its_own(server):
             await channel.unary_unary(PATH, ["mauve"], list)
 
 
+async def test_details_that_crash_their_codec_are_a_bug(caplog):
+    async def handler(stream):
+        raise GRPCError(Status.NOT_FOUND, "gone", object())
+
+    service = Service(handler, Cardinality.UNARY_UNARY)
+    async with connected(service, codec=Json(), status_details_codec=JsonDetails()) as (channel, _):
+        with pytest.raises(rpc.Internal, match="cannot be sent"):
+            await channel.unary_unary(PATH, [], list)
+    assert "not JSON serializable" in caplog.text
+
+
 async def test_a_status_survives_details_that_its_codec_makes_too_large(caplog):
     async def handler(stream):
         raise GRPCError(Status.NOT_FOUND, "gone", "x" * 10_000)

@@ -15,7 +15,7 @@ from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._extensions import Extensions
 from orbit_lite.rpc.server._def_handlers import advise
 from orbit_lite.rpc.server.call import ServerCall
-from orbit_lite.rpc.server.failures import status_of
+from orbit_lite.rpc.server.failures import _status_of_failed_ending, status_of
 from orbit_lite.rpc.wire.errors import StatusReply
 from orbit_lite.rpc.wire.headers import OK_TRAILERS, details_header
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
@@ -105,5 +105,7 @@ class ExtendedCall(ServerCall[Any, Any]):
                 self.closing += (details_header(codec.encode(status, message, details)),)
             except SerializationError as error:
                 self._note_loss(error)
+            except Exception as error:  # noqa: BLE001  # the codec is the user's
+                reply = _status_of_failed_ending(error)
             reply = reply._replace(details=())
         self.finish(reply)

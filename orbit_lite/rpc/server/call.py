@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import AsyncExitStack
 from functools import cached_property
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 from weakref import ref
 
 from grpclib.const import Status as GrpclibStatus  # handlers written for grpclib pass it
@@ -51,9 +51,6 @@ from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataError, Metad
 from orbit_lite.rpc.wire.serialization import decoder, encoder
 from orbit_lite.rpc.wire.status import ErrorCode
 from orbit_lite.telemetry.metrics import BATCH, Histogram, MethodStats
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc.server._server_threads import ServerThreads
 
 __all__ = ["ServedMethod", "ServerCall"]
 
@@ -114,8 +111,8 @@ class ServedMethod:
     ) -> None:
         self.method = method
         self.stats = stats
-        #: The threads for a handler with `in_thread`. The server sets them.
-        self._threads: ServerThreads | None = None
+        #: The server's `ServerThreads`, for `in_thread`. That class knows calls, so this module cannot name it.
+        self._threads: object = None
         self.max_size = max_size
         self.max_send_size = max_send_size or max_size
         self.decode: Callable[[bytes], Any] = decoder(method.request_type)

@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.rpc_config import ServerConfig
+from orbit_lite.rpc.server._server_threads import ServerThreads
 from orbit_lite.rpc.server._threads.job import END, Job
 from orbit_lite.rpc.server._threads.pool import ThreadPool
 from orbit_lite.rpc.server.call import ServerCall
@@ -125,7 +126,7 @@ def _served_call() -> ServerCall[Any, Any] | None:
 
 
 def _submit(job: Job, call: ServerCall[Any, Any] | None) -> None:
-    if call is None or call._served._threads is None:
+    if call is None or not isinstance(call._served._threads, ServerThreads):
         _shared_pool().submit(job)
     else:
         call._served._threads.submit(job, call)
@@ -136,7 +137,7 @@ async def _end(job: Job, call: ServerCall[Any, Any] | None) -> None:
     job.leave()
     if job.has_finished:
         return
-    if call is None or call._served._threads is None:
+    if call is None or not isinstance(call._served._threads, ServerThreads):
         _shared_pool().withdraw(job)
     else:
         await call._served._threads.outlast(job, call)
