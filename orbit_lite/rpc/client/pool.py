@@ -20,8 +20,8 @@ from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
-from orbit_lite.config import Duration, limit_of
-from orbit_lite.errors import ConnectError, OrbitError
+from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.errors import ConnectError, OrbitError, ParseError
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import budget_of
@@ -55,8 +55,9 @@ class PoolStats:
     """The statistics of a whole connection pool.
 
     Attributes:
-        total_connections: the number of open connections to all endpoints.
-        total_requests: the number of requests to all endpoints.
+        total_connections: the number of open connections to all endpoints, without those of `reserve`.
+        total_requests: the number of requests to all endpoints. It falls when an endpoint takes its statistics along:
+            when a resolver drops its address, and after `forget` or `unpin`.
         total_errors: how many of those requests have failed.
         average_latency_ms: the mean of the endpoints' average latencies, in milliseconds.
         endpoints: the statistics of each endpoint.
@@ -234,6 +235,13 @@ class ConnectionPool:
         known.is_pinned = known.endpoint.name is None  # an address of a DNS name lives only while the name has it
         return known
 
+    def _find(self, text: str) -> PoolEndpoint | None:
+        """Return the `PoolEndpoint` for any spelling of an address, or None if the pool does not have that address."""
+        try:
+            return self._endpoints.get(text) or self._endpoints.get(self.credentials._parse(text).url)
+        except ParseError:
+            return None
+
     def hold(self, endpoint: Endpoint) -> PoolEndpoint:
         """Return the `PoolEndpoint` that manages the connections to `endpoint`, and create it if there is none.
 
@@ -315,7 +323,7 @@ class ConnectionPool:
         """
         if self._streams is not None:
             self._streams.unpin(endpoint)
-        if (known := self._endpoints.get(endpoint)) is not None:
+        if (known := self._find(endpoint)) is not None:
             known.is_pinned = False
             self.let_go(known)
 
@@ -334,7 +342,7 @@ class ConnectionPool:
 
         Its running calls fail with ConnectionLost. Calls that wait for a connection fail with ConnectError.
         """
-        if (known := self._endpoints.get(endpoint)) is not None:
+        if (known := self._find(endpoint)) is not None:
             known.refuse_waiting(reason)
             known.dialer.give_up(reason)
         if self._streams is not None:
@@ -355,9 +363,9 @@ class ConnectionPool:
 
         This does nothing while a balanced channel uses the endpoint.
         """
-        known = self._endpoints.get(endpoint)
+        known = self._find(endpoint)
         if known is not None and not known.observers:
-            del self._endpoints[endpoint]
+            del self._endpoints[known.endpoint.url]
             await known.close()
 
     # ------------------------------------------------------------ statistics and upkeep
@@ -393,16 +401,17 @@ class ConnectionPool:
         for (name, labels), total in totals.items():
             yield Sample(name, total, dict(labels))
 
-    async def cleanup_idle_connections(self, max_idle: float | None = None) -> None:
+    async def cleanup_idle_connections(self, max_idle: Duration | None = None) -> None:
         """Close the connections that are idle or too old. A connection's running calls finish first.
 
         If an endpoint is idle and had no connection even before this cleanup, the pool also removes the endpoint and
         its statistics. Existing channels to that endpoint keep working.
 
         Args:
-            max_idle: seconds without a call after which a connection counts as idle. None takes the configured value.
+            max_idle: the time without a call after which a connection counts as idle, in seconds or as a `timedelta`.
+                None takes the configured value.
         """
-        max_idle = self.pool_config.max_idle if max_idle is None else max_idle
+        max_idle = self.pool_config.max_idle if max_idle is None else seconds_of(max_idle, "max_idle")
         self._forget_unused(max_idle)
         for known in self._endpoints.values():
             known.retire(max_idle)

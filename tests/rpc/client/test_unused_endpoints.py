@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import weakref
+from datetime import timedelta
 
 import pytest
 
@@ -87,3 +88,30 @@ async def test_an_endpoint_that_was_given_up_serves_the_next_call_if_it_answers_
         await get(channel := pool.channel(URL, retry=False))
         pool.give_up(URL, "it seems gone")
         assert await get(channel) == 1
+
+
+@pytest.mark.parametrize("spelling", [URL, URL.removeprefix("http://"), URL.replace("http", "GRPC") + "/"])
+@pytest.mark.parametrize("method", ["forget", "unpin", "give_up"])
+@virtual_time
+async def test_each_method_takes_every_spelling_of_an_address(method, spelling):
+    async with serving(), ConnectionPool() as pool:
+        await pool.get_connection(spelling)
+        for address, connections in ("no address", 1), ("other:1", 1), (spelling, 0):
+            if method == "forget":
+                await pool.forget(address)
+            elif method == "unpin":
+                pool.unpin(address)
+            else:
+                pool.give_up(address, "it is gone")
+            await asyncio.sleep(2)
+            assert pool.stats.total_connections == connections
+
+
+@virtual_time
+async def test_the_cleanup_takes_a_timedelta(virtual_monotonic):
+    async with serving(), ConnectionPool() as pool:
+        await pool.get_connection(URL)
+        for connections in 1, 0:
+            await asyncio.sleep(40)
+            await pool.cleanup_idle_connections(timedelta(minutes=1))
+            assert pool.stats.total_connections == connections
