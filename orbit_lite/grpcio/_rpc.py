@@ -15,7 +15,7 @@ import operator
 from collections import namedtuple
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import Context
 from functools import partial
 from math import inf
@@ -352,8 +352,6 @@ class Rpc:
         exchange = self._exchange
         if exchange.reply is None and exchange.collect() is None:
             self._task = spawn(self._run(), self.method.path)
-            if self.time_remaining() == 0.0:  # the program need not wait for the task
-                self.end(Outcome(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded"))
             return
         self._member.channel.answered(exchange, headers.OK, self._unary, self._began)
         if not self._plan.retry.budget.is_full:
@@ -368,7 +366,8 @@ class Rpc:
     async def _run(self) -> None:
         outcome = Outcome(StatusCode.CANCELLED, "the event loop has ended")
         try:
-            async with nullcontext() if self._at == inf else asyncio.timeout(self.time_remaining()):
+            # A call with a single reply leaves its deadline to its attempts, which spare an answer that has arrived.
+            async with self._time_limit() if self.method.server_streaming else nullcontext():
                 outcome = await self._attempts()
                 if self.method.server_streaming:  # as in grpcio, it can be cancelled until its replies are read
                     await self._until(lambda: self._wants_status or not self._replies)
@@ -383,10 +382,14 @@ class Rpc:
             self.ends.append(outcome)
             self._wrap_up()
 
+    def _time_limit(self) -> AbstractAsyncContextManager[object]:
+        return nullcontext() if self._at == inf else asyncio.timeout(self.time_remaining())
+
     async def _attempts(self) -> Outcome:
         try:
             for plugin in self._plugins:
-                await self._authenticate(plugin)
+                async with self._time_limit():
+                    await self._authenticate(plugin)
             course = _Course(self._plan, self._at, is_unary=self.method.is_unary)
             course.target = self._target
             course.picked, course.is_sent = self._member, self._exchange is not None

@@ -38,6 +38,7 @@ class Receiver(Protocol):
     def process(self, event: Event) -> None: ...
     def close(self, reason: str, code: ErrorCode) -> None: ...
     def give_up(self, reason: str) -> None: ...
+    def _note_turn(self, now: float) -> None: ...
 
 
 class Inbox:
@@ -108,7 +109,9 @@ class Inbox:
     def _receive_more(self) -> None:
         self._more = None
         if self._connection.ended is None:
-            self.receive(b"", self._loop.time())
+            now = self._loop.time()
+            self._connection._note_turn(now)
+            self.receive(b"", now)
             transport = self._outbox.transport
             if not self._reader.has_more and transport is not None and not transport.is_closing():
                 transport.resume_reading()

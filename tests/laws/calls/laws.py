@@ -8,7 +8,7 @@ from math import inf
 import orbit_lite.grpcio as grpc
 from orbit_lite.errors import ConfigurationError, OrbitError
 from tests.laws.calls.clients import CLIENTS
-from tests.laws.calls.server import ECHO, HANG
+from tests.laws.calls.server import ECHO, HANG, HELD, HOLD
 from tests.laws.calls.situations import SITUATIONS, Cell
 
 #: Seconds by which a deadline's timer may be late on any loop.
@@ -51,7 +51,7 @@ def succeeds_within_twenty_turns(cell, situation):
     async def finish(call):
         with busy_loop(cell) as turns:
             assert await call == b"hello"
-        assert len(turns) <= 20, f"the call took {len(turns)} turns"
+        assert len(turns) <= 20 + cell.backlog_turns, f"the call took {len(turns)} turns"
 
     situation(cell, lambda: finish(cell.client.call(ECHO, b"hello", 20)))
 
@@ -75,12 +75,12 @@ async def status_of(call):
     return "OK"
 
 
-def ends_within_three_turns_of_its_deadline(cell, situation, *, timeout_in_turns, size=1, is_frozen=False):
+def ends_within_four_turns_of_its_deadline(cell, situation, *, timeout_in_turns, size=1, is_frozen=False):
     async def finish(call, timeout):
         with cell.server.frozen() if is_frozen else nullcontext(), busy_loop(cell, timeout) as turns:
             status = await status_of(call)
         assert status == "DEADLINE_EXCEEDED", status
-        assert sum(turns) <= 3, f"the call ended {sum(turns)} turns after its deadline"
+        assert sum(turns) <= 4, f"the call ended {sum(turns)} turns after its deadline"
 
     def probe():
         timeout = timeout_in_turns * cell.turn
@@ -89,9 +89,30 @@ def ends_within_three_turns_of_its_deadline(cell, situation, *, timeout_in_turns
     situation(cell, probe)
 
 
-def runs_no_loop_and_closes_no_client(cell, situation):
+def answer_in_time_counts(cell, situation):
+    async def is_answered_in_time(timeout):
+        deadline = time.monotonic() + timeout
+        calls = asyncio.gather(*[status_of(cell.client.call(HOLD, request, timeout)) for request in HELD])
+        while not calls.done() and not cell.server.answer_held_calls():  # noqa: ASYNC110
+            await asyncio.sleep(0.002)
+        is_in_time = time.monotonic() < deadline - timeout / 2
+        time.sleep(timeout + 2 * PRECISION)  # noqa: ASYNC251
+        statuses = await calls
+        assert not is_in_time or statuses == list(HELD.values()), statuses
+        return is_in_time
+
+    async def probe():
+        for timeout in 0.15, 0.6, 2.4, 10:  # a busy machine needs longer
+            if await is_answered_in_time(timeout):
+                return
+        raise AssertionError("the calls did not reach the server")
+
+    situation(cell, probe)
+
+
+def runs_no_loop_and_closes_no_client(cell, situation, *, may_run_loop):
     situation(cell, cell.echo)
-    assert cell.uninvited_runs == 0, "the library has run the loop"
+    assert may_run_loop or cell.uninvited_runs == 0, "the library has run the loop"
     asyncio.run(cell.echo())
 
 

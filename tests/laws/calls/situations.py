@@ -26,12 +26,14 @@ class Cell:
 
     Attributes:
         turn: the least seconds that a turn of the loop takes during a probe.
+        backlog_turns: the further turns that a call may take, one for each 64 KB of a backlog.
         uninvited_runs: how often another library's loop was run while the program closed it.
     """
 
     client: Any
     server: Remote
     turn: float = 0.012
+    backlog_turns: int = 0
     uninvited_runs: int = 0
 
     async def echo(self):
@@ -87,12 +89,33 @@ def long_turns_beside_a_stream(cell, probe):
     asyncio.run(main())
 
 
-def restart_during_a_rest(cell, probe):
+def restart_during_a_rest(restart, cell, probe):
     with asyncio.Runner() as runner:
         runner.run(cell.echo())
-        cell.server.restart()
+        restart(cell.server)
         time.sleep(LONG_TURN)
         runner.run(in_order(probe))
+
+
+def kill_behind_a_backlog(cell, probe):
+    """The end of the connection waits in the server's system, behind data for which the client's socket has no room."""
+
+    async def main():
+        has_begun = asyncio.Event()
+        following = asyncio.create_task(cell.client.follow(has_begun.set))
+        await has_begun.wait()
+        await asyncio.sleep(LONG_TURN)
+        cell.server.flood()
+        cell.backlog_turns = 10
+        cell.server.kill_and_restart()
+        time.sleep(LONG_TURN)  # noqa: ASYNC251
+        try:
+            await probe()
+        finally:
+            following.cancel()
+            await asyncio.gather(following, return_exceptions=True)
+
+    asyncio.run(main())
 
 
 def in_child(probe):
@@ -184,9 +207,9 @@ async def shut_down_generators(cell):
     await asyncio.get_running_loop().shutdown_asyncgens()
 
 
-async def restart(cell):
+async def kill(cell):
     await cell.echo()
-    cell.server.restart()
+    cell.server.kill_and_restart()
     time.sleep(LONG_TURN)  # noqa: ASYNC251
 
 
@@ -225,12 +248,14 @@ SITUATIONS = {
     "made_at_rest": made_at_rest,
     "loop_for_each_call": loop_for_each_call,
     "long_turns": long_turns_beside_a_stream,
-    "restart": restart_during_a_rest,
+    "restart": partial(restart_during_a_rest, Remote.restart),
+    "kill": partial(restart_during_a_rest, Remote.kill_and_restart),
+    "kill-backlog": kill_behind_a_backlog,
     "fork-idle": child_of_idle_parent,
     "fork-busy": child_of_busy_parent,
     "fork-dialling": child_of_dialling_parent,
     "qasync-dialling": qt_stops_during_a_dial,
     **{name: partial(other_loop, run, None) for name, run in RUNNERS.items()},
     **{f"{name}-after_shutdown": partial(other_loop, run, shut_down_generators) for name, run in RUNNERS.items()},
-    **{f"{name}-restart": partial(other_loop, run, restart) for name, run in LIBRARIES.items()},
+    **{f"{name}-kill": partial(other_loop, run, kill) for name, run in LIBRARIES.items()},
 }

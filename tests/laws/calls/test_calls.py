@@ -51,7 +51,7 @@ def check(client, situation, server, process_for):
     kind = situation.partition("-")[0]
     if kind in LIBRARIES and find_spec(kind) is None:
         pytest.skip(f"{kind} is not installed")
-    if kind == "fork" and not hasattr(os, "fork"):
+    if (kind == "fork" or "kill" in situation) and not hasattr(os, "fork"):
         pytest.skip("this system cannot fork")
 
     def check(law, **options):
@@ -79,11 +79,17 @@ def test_a_call_to_a_healthy_server_succeeds_within_twenty_turns(check):
         pytest.param({"timeout_in_turns": 8, "is_frozen": True, "size": 3 << 20}, id="window", marks=pytest.mark.slow),
     ],
 )
-def test_a_call_ends_within_three_turns_of_its_deadline(check, wait):
-    check(laws.ends_within_three_turns_of_its_deadline, **wait)
+def test_a_call_ends_within_four_turns_of_its_deadline(check, wait):
+    check(laws.ends_within_four_turns_of_its_deadline, **wait)
+
+
+@pytest.mark.slow
+def test_an_answer_that_arrived_in_time_counts(check, situation):
+    if situation.startswith(("qasync", "trio_asyncio")):
+        pytest.skip("this loop runs its timers before it reads its sockets")
+    check(laws.answer_in_time_counts)
 
 
 def test_we_run_no_loop_of_another_library_and_close_no_open_client(check, situation):
-    if situation.startswith("uvloop"):
-        pytest.skip("closing a loop of uvloop runs it once more, like a loop of asyncio")
-    check(laws.runs_no_loop_and_closes_no_client)
+    # Closing a loop of uvloop runs it once more, like a loop of asyncio.
+    check(laws.runs_no_loop_and_closes_no_client, may_run_loop=situation.startswith("uvloop"))

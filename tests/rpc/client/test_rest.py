@@ -241,3 +241,38 @@ async def test_a_long_burst_notices_a_goaway_and_sends_each_request_as_it_was(pe
     loop.call_soon(monkeypatch.undo)
     assert await burst == list(range(90))
     assert max(open_streams) <= BUSY_REST / 0.0008 + 2
+
+
+@pytest.mark.slow
+@pytest.mark.no_uvloop
+async def test_one_pause_delays_only_the_first_call_beside_a_download(peer, client, monkeypatch):
+    channel, connection = client
+    loop = asyncio.get_running_loop()
+    now = loop.time()
+
+    async def work():
+        """Let each turn take 20 ms by the loop's clock, and refill the socket after each read."""
+        nonlocal now
+        while True:
+            now += 0.02
+            if not has_unread(connection.outbox.transport):
+                peer.run(peer.send_filler(20_000))
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(loop, "time", lambda: now)
+    waits = []
+    async with channel.request(PATH, SHAPE, StringValue, StringValue) as download:
+        await download.send_request()
+        working = asyncio.create_task(work())
+        await asyncio.sleep(0.4)
+        now += 0.2
+        for _ in range(20):
+            began = now
+            async with channel.request(PATH, SHAPE, StringValue, StringValue) as call:
+                await call.send_request()
+                waits.append(now - began)
+            await asyncio.sleep(0)
+        working.cancel()
+    monkeypatch.undo()
+    assert waits[0] > 0
+    assert not any(waits[1:])
