@@ -8,6 +8,7 @@ import socket
 import ssl
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import betterproto
 import betterproto2
@@ -24,7 +25,7 @@ from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
 from grpclib.exceptions import StreamTerminatedError
 
 from orbit_lite import rpc
-from orbit_lite.errors import ConnectError
+from orbit_lite.errors import ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 from tests.rpc.conftest import PATH, Service
 
@@ -317,3 +318,46 @@ async def test_a_status_survives_details_that_its_codec_makes_too_large(caplog):
         with pytest.raises(rpc.NotFound, match="gone"):
             await channel.unary_unary(PATH, [], list)
     assert "sent without some of its details" in caplog.text
+
+
+async def echo_once(stream):
+    await stream.send_message(await stream.recv_message())
+
+
+@pytest.mark.parametrize("name", CLIENT_EVENTS.split())
+async def test_the_deadline_covers_each_listener(name):
+    async def hang(event):
+        heard.append(event)
+        await asyncio.Event().wait()
+
+    heard = []
+    timeout = 0.05
+    async with connected(Service(echo_once, Cardinality.UNARY_UNARY)) as (channel, _), asyncio.timeout(20):
+        events.listen(channel, getattr(events, name), hang)
+        while not heard:  # on a busy machine, the call may expire before the event
+            with pytest.raises(rpc.DeadlineExceeded) as caught:
+                await channel.unary_unary(PATH, StringValue("x"), StringValue, timeout=timeout)
+            timeout *= 2
+        assert channel.open_streams == 0
+    assert caught.value.executed is (Executed.NO if name == "SendRequest" else Executed.MAYBE)
+
+
+async def test_a_server_warns_once_of_clients_without_alpn_and_its_advice_works(caplog):
+    async def ask():
+        config = Configuration(ssl_target_name_override="localhost")
+        async with grpclib.client.Channel("127.0.0.1", server.port, ssl=calling, config=config) as channel:
+            return await grpclib.client.UnaryUnaryMethod(channel, PATH, StringValue, StringValue)(StringValue("x"))
+
+    pem = Path(__file__).with_name("localhost.pem")
+    serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    serving.load_cert_chain(pem)
+    calling = ssl.create_default_context(cafile=pem)
+    async with rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)]) as server:
+        await server.start("127.0.0.1", 0, ssl=serving)
+        for _ in range(2):
+            with pytest.raises((StreamTerminatedError, OSError)):
+                await ask()
+        calling.set_alpn_protocols(["h2"])
+        assert await ask() == StringValue("x")
+    (warning,) = [record for record in caplog.records if record.name == "orbit_lite.rpc" and record.levelno > 20]
+    assert "set_alpn_protocols(['h2'])" in warning.message

@@ -194,6 +194,7 @@ class Server:
         self._has_shortcuts = not sees_each and any(route.shortcut for route in self._routes.values())
         self._upkeep = Upkeep(self.config, most_files())
         self._was_full = False
+        self._has_warned_of_alpn = False
         self._load = Load(self.config.max_waiting, "the server's max_waiting", self._evicted)
         self._crowded: set[tuple[Connection, str]] = set()  # see `_evicted`
         self._look: asyncio.TimerHandle | None = None
@@ -331,6 +332,13 @@ class Server:
                 "%d connections are open, and this server takes no more: each new one closes an idle one. "
                 "Allow the process more open files (ulimit -n), or set max_connections",
                 self._upkeep.max_connections,
+            )
+        if connection._lacks_alpn and not self._has_warned_of_alpn:
+            self._has_warned_of_alpn = True
+            log.warning(
+                "dropped the TLS client %s, which did not offer h2 by ALPN. If it uses grpclib, call "
+                "set_alpn_protocols(['h2']) on its SSLContext. Further such clients are dropped without a warning",
+                connection.peer,
             )
         if connection.peer.identity is not None and len(self._connections) > self._upkeep.max_own_connections:
             self._upkeep.limit_owner(self._connections, connection)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterable, Iterable
 from functools import partial
 from typing import Any
@@ -9,11 +10,13 @@ from typing import Any
 from grpclib.const import Status as GrpclibStatus
 from multidict import MultiDict
 
+from orbit_lite.errors import Executed
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._extensions import Extensions
 from orbit_lite.rpc.client._calls.stream import ClientStream
 from orbit_lite.rpc.client.call import Caller, ClientCall, each
 from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.link.endings import deadline_passed
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.details import decoded
 from orbit_lite.rpc.wire.framing import Framed
@@ -67,9 +70,26 @@ class ExtendedCall(ClientCall[Any, Any]):
         self._extensions, self._events = extensions, extensions.events
         self._told_request = self._told_head = self._told_outcome = False
 
+    async def _dispatch(self, event: str, payload: object, **facts: object) -> Any:
+        """Run the listeners of an event within the call's deadline, and return the payload as they have left it."""
+        if event in vars(self._events):  # grpclib keeps a stand-in there until the event has a listener
+            return payload
+        limit = asyncio.timeout(None if self.deadline is None else self.deadline.remaining())
+        try:
+            async with limit:
+                (payload,) = await getattr(self._events, event)(payload, **facts)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            failure = deadline_passed(Executed.MAYBE if self._stream.is_open else Executed.NO)
+            self._end_with(failure)
+            raise failure from None
+        return payload
+
     async def _send(self, framed: Framed, *, end: bool) -> None:
         if not self._told_request:
-            (self.metadata,) = await self._events.send_request(
+            self.metadata = await self._dispatch(
+                "send_request",
                 MultiDict(self.metadata.items()),
                 method_name=self.method.path,
                 deadline=self.deadline,
@@ -81,7 +101,7 @@ class ExtendedCall(ClientCall[Any, Any]):
     async def send_message(self, message: Any, *, end: bool = False) -> None:
         self._watch_sender()
         await self.send_request()
-        (message,) = await self._events.send_message(message)
+        message = await self._dispatch("send_message", message)
         await super().send_message(message, end=end)
 
     async def send_all(self, messages: AsyncIterable[Any] | Iterable[Any]) -> None:
@@ -101,7 +121,7 @@ class ExtendedCall(ClientCall[Any, Any]):
             await self.recv_initial_metadata()
         try:
             if (message := await super().recv_message()) is not None:
-                (message,) = await self._events.recv_message(message)
+                message = await self._dispatch("recv_message", message)
             return message
         finally:
             await self._tell()
@@ -123,11 +143,12 @@ class ExtendedCall(ClientCall[Any, Any]):
         """Dispatch grpclib's events for the response's headers and trailers, once each, if they have arrived."""
         if self.initial_metadata is not None and not self._told_head:
             self._told_head = True
-            (metadata,) = await self._events.recv_initial_metadata(MultiDict(self.initial_metadata.items()))
+            metadata = await self._dispatch("recv_initial_metadata", MultiDict(self.initial_metadata.items()))
             self.initial_metadata = Metadata(metadata)
         if (outcome := self._stream.outcome) is not None and not self._told_outcome:
             self._told_outcome = True
-            (metadata,) = await self._events.recv_trailing_metadata(
+            metadata = await self._dispatch(
+                "recv_trailing_metadata",
                 MultiDict(outcome.metadata.items()),
                 status=GrpclibStatus(outcome.status.value),
                 status_message=outcome.message or None,
