@@ -17,7 +17,7 @@ import random
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AsyncExitStack, suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -56,6 +56,10 @@ REFUSED = Backoff(0.02, growth=2.0, low=0.0, high=2.0)
 #: Most bytes of a stream of requests that a call keeps, as in gRPC's own libraries. A single request needs no limit,
 #: since the caller holds it anyway.
 _KEPT_BYTES = 256 * 1024
+#: Most seconds for which leaving a two-way call right after its `end` waits for the status.
+_STATUS_WAIT = 5.0
+#: Seconds between two checks whether another task has read that status, if the task goes on afterwards.
+_STATUS_CHECK = 0.1
 _READY_MADE = frozenset({list, tuple, type(iter([])), type(iter(()))})
 
 
@@ -70,6 +74,16 @@ def is_ready_made(messages: object) -> bool:
     return type(messages) in _READY_MADE
 
 
+@lru_cache(1024)
+def _warn_once_of_cancelling(path: str) -> None:
+    log.warning(
+        "a call of %s is cancelled: its block was left after the last request, and no status came within %g s. "
+        "Before you leave the block, await recv_trailing_metadata() to wait longer, or cancel() to leave at once",
+        path,
+        _STATUS_WAIT,
+    )
+
+
 class ClientCall(Generic[Q, R]):
     """A call. Use it as `async with channel.request(…) as call`. Within the block, use
 
@@ -77,13 +91,17 @@ class ClientCall(Generic[Q, R]):
     - `recv_message` until it returns None, or `async for`; both directions may run in different tasks,
     - `initial_metadata` and `trailing_metadata` once they have arrived.
 
-    Leaving the block before the end of the replies cancels the call. All methods raise OrbitError: an RpcError if the
-    peer sent a status, otherwise an error of the NetworkError or TimeoutError family.
+    Leaving the block before the end of the replies cancels the call. But if the block's last act on a two-way call was
+    to end the requests, leaving first waits up to 5 s for the status, and raises a failure.
+
+    All methods raise OrbitError: an RpcError if the peer sent a status, otherwise an error of the NetworkError or
+    TimeoutError family.
     """
 
     _make_stream: Callable[..., ClientStream[R]] = ClientStream
     _kept_bytes = 0
     _resent = 0
+    _ended_last = False  # the block's task has ended a two-way call's requests, and nobody has asked for a reply since
     _direct: Stream | None = None  # takes the next message at once: no earlier message waits or is half sent
     _owner: asyncio.Task[object] | None = None
     _sender: asyncio.Task[object] | None = None
@@ -241,10 +259,15 @@ class ClientCall(Generic[Q, R]):
         self._watch_sender()
         async with self._sending:
             if self._request is SENT:
+                self._note_end()
                 return
             if not self.method.client_streaming:
                 raise InternalError("unary request without a message", method=self.method.path)
             await self._send(b"", end=True)
+
+    def _note_end(self) -> None:
+        if self.method.client_streaming and self.method.server_streaming and asyncio.current_task() is self._owner:
+            self._ended_last = self._is_running()
 
     def _send_alone(self, framed: Framed) -> bool:
         """Write one message of a request stream at once, and return True.
@@ -323,6 +346,8 @@ class ClientCall(Generic[Q, R]):
             if framed or end:
                 await link.drain()
             self._direct = None if self._request is SENT else link
+            if end:
+                self._note_end()
 
     def _keep(self, framed: Framed) -> None:
         """Keep a sent request for a possible retry. If the kept requests grow too large, rule out retries instead."""
@@ -380,6 +405,7 @@ class ClientCall(Generic[Q, R]):
 
         Raises the call's error if the response consists only of headers with an error status, or is not gRPC.
         """
+        self._ended_last = False
         await self._persist(ClientStream.recv_initial_metadata)
         if not self.method.is_unary:
             self._note_received()
@@ -390,6 +416,7 @@ class ClientCall(Generic[Q, R]):
         If the call has failed, raise its error. If the method has a single reply, and the server sends none or more
         than one, raise Internal.
         """
+        self._ended_last = False
         stream = self._stream
         if self._binding is RECEIVING:
             return await stream.recv_message()
@@ -411,6 +438,7 @@ class ClientCall(Generic[Q, R]):
 
         Raises the call's error. Raises Internal if a second reply follows the reply that a unary call has read.
         """
+        self._ended_last = False
         await self._persist(ClientStream.recv_trailing_metadata)
         self._note_received()
 
@@ -418,6 +446,7 @@ class ClientCall(Generic[Q, R]):
         return self
 
     def __anext__(self) -> Coroutine[Any, Any, R]:
+        self._ended_last = False
         return self._stream.__anext__() if self._binding is RECEIVING else self._recv_or_stop()
 
     async def _recv_or_stop(self) -> R:
@@ -510,7 +539,8 @@ class ClientCall(Generic[Q, R]):
         self._resent += 1
         failed.release()
         if self._resent > 1 and isinstance(failed.refusal, StreamReset):
-            await asyncio.sleep(REFUSED.after(self._resent - 1, random.random()))
+            delay = REFUSED.after(self._resent - 1, random.random())
+            await asyncio.sleep(delay if failed.deadline is None else min(delay, failed.deadline.remaining()))
         if not self._is_committed:
             self._replace_stream(failed.caller, failed.metadata, failed.deadline)
             self._start_replay()
@@ -572,6 +602,7 @@ class ClientCall(Generic[Q, R]):
 
     async def cancel(self) -> None:
         """Cancel the call: tell the server, and let every later operation raise Cancelled."""
+        self._ended_last = False
         if self._is_running():
             self._end_with(Cancelled("the call was cancelled"))
         self._commit()
@@ -636,6 +667,8 @@ class ClientCall(Generic[Q, R]):
 
     async def _leave(self, error: BaseException | None) -> None:
         try:
+            if error is None and self._ended_last:
+                await self._wait_for_status()
             if error is None and self._stream.outcome is None and self._is_about_to_end():
                 if self.method.server_streaming:
                     self._commit()  # nobody would read the replies of another attempt
@@ -654,6 +687,26 @@ class ClientCall(Generic[Q, R]):
             self._owner = self._sender = self._replayer = None
             if stream.failure is not None:
                 stream.forget_failure()
+
+    async def _wait_for_status(self) -> None:
+        """Let the handler of a two-way call finish, for at most `_STATUS_WAIT` seconds. Raises the call's error."""
+        if not self._is_running() and self._stream.receiver not in (None, self._owner):
+            return  # another task has got the status
+        await asyncio.sleep(0)  # a task that the block has started for the replies may not have run yet
+        limit = asyncio.timeout(_STATUS_WAIT)
+        try:
+            async with limit:
+                receiver = self._stream.receiver
+                if receiver is not None and receiver not in (self._owner, asyncio.current_task()):
+                    while not receiver.done() and self._is_running():  # reading beside it would take its replies
+                        await asyncio.wait([receiver], timeout=_STATUS_CHECK)
+                await self.recv_trailing_metadata()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            if not self._stream.is_answered:
+                _warn_once_of_cancelling(self.method.path)
+                await self.cancel()
 
     def _is_about_to_end(self) -> bool:
         """Return whether the call is expected to end without further action by the caller.

@@ -1,0 +1,158 @@
+"""Leaving the block of a two-way call waits for the status only if the block's last act was to end the requests."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite import rpc
+from orbit_lite.rpc.client.call import _warn_once_of_cancelling
+from orbit_lite.testing.clock import virtual_time
+from tests.rpc.virtual import route_to
+
+PATH = "/test.Table/Load"
+
+
+class Table:
+    """Acknowledges each row, and stores the rows some seconds after the last."""
+
+    def __init__(self, seconds=1, last_replies=()):
+        self.stored = []
+        self._seconds = seconds
+        self._last_replies = last_replies
+
+    async def load(self, call):
+        rows = []
+        async for row in call:
+            rows.append(row)
+            await call.send_message(row)
+        await asyncio.sleep(self._seconds)
+        for reply in self._last_replies:
+            await call.send_message(reply)
+        if b"bad" in rows:
+            raise rpc.NotFound("no such table")
+        self.stored += rows
+
+    def __mapping__(self):
+        return {PATH: Handler(self.load, Cardinality.STREAM_STREAM, bytes, bytes)}
+
+
+@pytest.fixture(params=["channel", "listeners", "pool", "balanced"])
+def loading(request):
+    @asynccontextmanager
+    async def loading(table, *, leaves_after, timeout=None):
+        loop = asyncio.get_running_loop()
+        async with rpc.Server([table]) as server, rpc.ConnectionPool() as pool:
+            route_to(server._maker())
+            makers = {"pool": pool.channel, "balanced": lambda address: rpc.BalancedChannel(address, pool=pool)}
+            channel = makers.get(request.param, pool.reserve)("127.0.0.1:7001")
+            if request.param == "listeners":
+                assert channel.__dispatch__ is not None
+            began = loop.time()
+            try:
+                async with channel.request(PATH, Cardinality.STREAM_STREAM, bytes, bytes, timeout=timeout) as call:
+                    yield call
+            finally:
+                assert loop.time() - began == pytest.approx(leaves_after, abs=0.3)
+                await asyncio.sleep(20)  # a handler that was not cancelled stores its rows
+
+    return loading
+
+
+async def send_and_end(call, row):
+    await call.send_message(row)
+    assert await call.recv_message() == row
+    await call.end()
+
+
+@pytest.mark.parametrize(
+    "send", [send_and_end, lambda call, row: call.send_message(row, end=True), lambda call, row: call.send_all([row])]
+)
+@virtual_time
+async def test_the_handler_finishes_and_its_error_is_raised(loading, send):
+    table = Table(last_replies=[bytes(600_000)] * 3)  # more than the stream's window
+    async with loading(table, leaves_after=1) as call:
+        await send(call, b"good")
+    with pytest.raises(rpc.NotFound):
+        async with loading(table, leaves_after=1) as call:
+            await send(call, b"bad")
+    assert table.stored == [b"good"]
+
+
+@virtual_time
+async def test_after_five_seconds_the_call_is_cancelled_with_one_warning_whose_advice_works(loading, caplog):
+    _warn_once_of_cancelling.cache_clear()
+    table = Table(seconds=8)
+    for _ in range(2):
+        async with loading(table, leaves_after=5) as call:
+            await send_and_end(call, b"late")
+    async with loading(table, leaves_after=8) as call:
+        await send_and_end(call, b"awaited")
+        await call.recv_trailing_metadata()
+    async with loading(table, leaves_after=0) as call:
+        await send_and_end(call, b"cancelled")
+        await call.cancel()
+    assert table.stored == [b"awaited"]
+    (warning,) = [record.message for record in caplog.records if record.levelname == "WARNING"]
+    assert all(words in warning for words in (PATH, "recv_trailing_metadata()", "cancel()"))
+
+
+@pytest.mark.parametrize("pause", [0, 3])
+@virtual_time
+async def test_the_deadline_ends_the_wait(loading, pause, virtual_monotonic):
+    with pytest.raises(rpc.DeadlineExceeded):  # noqa: PT012
+        async with loading(Table(seconds=8), leaves_after=max(2, pause), timeout=2) as call:
+            await send_and_end(call, b"row")
+            await asyncio.sleep(pause)
+
+
+async def break_after_the_end(call):
+    await call.send_all([b"row"])
+    async for _ in call:
+        break
+
+
+async def break_after_another_task_has_ended(call):
+    await call.send_message(b"row")
+    async for _ in call:
+        await asyncio.create_task(call.end())
+        break
+
+
+async def raise_after_the_end(call):
+    await send_and_end(call, b"row")
+    raise KeyError
+
+
+@pytest.mark.parametrize("block", [break_after_the_end, break_after_another_task_has_ended, raise_after_the_end])
+@virtual_time
+async def test_a_break_or_an_exception_cancels_at_once(loading, block):
+    table = Table()
+    with suppress(KeyError):
+        async with loading(table, leaves_after=0) as call:
+            await block(call)
+    assert table.stored == []
+
+
+@virtual_time
+async def test_an_error_that_the_block_has_caught_is_not_raised_again(loading):
+    async with loading(Table(), leaves_after=1) as call:
+        await send_and_end(call, b"bad")
+        with pytest.raises(rpc.NotFound):
+            await call.recv_message()
+        await call.end()
+
+
+@virtual_time
+async def test_the_wait_takes_no_reply_from_a_task_that_reads_slowly(loading):
+    async def read():
+        replies = [await asyncio.sleep(0.5, reply) async for reply in call]
+        return await asyncio.sleep(10, replies)
+
+    async with loading(Table(last_replies=[b"a", b"b"]), leaves_after=2) as call:
+        await call.send_message(b"row")
+        await call.recv_message()
+        reading = asyncio.create_task(read())
+        await call.end()
+    assert await reading == [b"a", b"b"]
