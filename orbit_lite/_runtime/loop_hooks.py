@@ -68,11 +68,6 @@ class News:
     def __init__(self) -> None:
         self._waiters: dict[asyncio.Future[None], None] = {}
 
-    @property
-    def is_awaited(self) -> bool:
-        """Whether any task waits."""
-        return bool(self._waiters)
-
     async def wait(self) -> None:
         """Wait for the next `wake`."""
         waiter = cancel_before_close(asyncio.get_running_loop().create_future())

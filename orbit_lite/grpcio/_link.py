@@ -14,7 +14,7 @@ from math import inf
 from time import monotonic
 from typing import Any
 
-from orbit_lite._runtime.loop_hooks import before_close, reset_after_fork
+from orbit_lite._runtime.loop_hooks import News, before_close, reset_after_fork
 from orbit_lite.background import spawn
 from orbit_lite.errors import ConnectError, ParseError
 from orbit_lite.grpcio._addresses import endpoints_of, is_allowed, split
@@ -105,6 +105,8 @@ class Settings:
         """Return the balancer's target: a list of fixed addresses, or a resolver if names must be looked up."""
 
         async def resolve() -> list[Address]:
+            if self.is_web and self.credentials.local is not None:
+                raise ConnectError("local credentials do not secure gRPC-Web: use TLS, or an insecure channel")
             named = self.endpoints or endpoints_of(self.target, tls=False)  # this raises the target's ParseError
             found: list[Any] = []
             for one in named:
@@ -138,11 +140,8 @@ def settings_of(target: str, credentials: ChannelCredentials, options: Any, comp
     settings.credentials = credentials
     proxy = credentials.local is None and settings.proxy
     make_tls = credentials.tls
-    if settings.is_web:
-        if credentials.local is not None:
-            raise ValueError("local credentials do not secure gRPC-Web: use TLS, or an insecure channel")
-        if make_tls is None and any(one.tls for one in settings.endpoints):
-            make_tls = partial(channel_context, None, None, None)
+    if settings.is_web and make_tls is None and any(one.tls for one in settings.endpoints):
+        make_tls = partial(channel_context, None, None, None)
     settings.shown = Credentials(make_tls() if make_tls else None, proxy=proxy)
     return settings
 
@@ -166,6 +165,7 @@ class Link(EndpointGroup):
         self.settings, self.loop, self.state = settings, loop, IDLE
         #: Called with each new state.
         self.watchers: list[Callable[[Any], object]] = []
+        self.state_changed = News()
         self.calls: set[Any] = set()
         self._is_connecting = False
         self._closing: asyncio.Task[None] | None = None
@@ -221,8 +221,7 @@ class Link(EndpointGroup):
         with suppress(ConnectError):  # it was closed
             await self.wait(self.pick_now(monotonic()), inf, for_ready=True)
 
-    def wake(self) -> None:
-        super().wake()
+    def _update_state(self) -> None:
         ready = [member for member in self.members.values() if member.is_ready]
         #: The endpoint for all calls, if the balancer has no choice.
         self.only = ready[0] if len(ready) == 1 and self.rules.policy == "pick_first" else None
@@ -238,6 +237,7 @@ class Link(EndpointGroup):
             state = TRANSIENT_FAILURE if all(one.problem for one in candidates) else CONNECTING
         if state is not self.state:
             self.state = state
+            self.state_changed.wake()
             for watcher in self.watchers[:]:
                 watcher(state)
 

@@ -215,12 +215,20 @@ async def test_a_wrong_prefix_is_explained(host):
 
 
 @each_api
-@pytest.mark.parametrize("credentials", [grpc.ssl_channel_credentials(), grpc.local_channel_credentials()])
-async def test_a_secure_channel_never_goes_to_plain_http(api, host, monkeypatch, credentials):
+async def test_a_secure_channel_never_goes_to_plain_http(api, host, monkeypatch):
     monkeypatch.setenv("ORBIT_GRPC_WEB", host.url)
     for target in host.url, f"127.0.0.1:{host.port}":
         with pytest.raises(ValueError, match="insecure channel"):
-            api.secure_channel(target, credentials)
+            api.secure_channel(target, grpc.ssl_channel_credentials())
+
+
+@each_api
+async def test_local_credentials_fail_the_call_and_not_the_making_of_its_channel(api, host, monkeypatch):
+    monkeypatch.setenv("ORBIT_GRPC_WEB", host.url)
+    for target in host.url, f"127.0.0.1:{host.port}":
+        channel = api.secure_channel(target, grpc.local_channel_credentials())
+        with pytest.raises(grpc.RpcError, match=r"(?s)UNAVAILABLE.*do not secure gRPC-Web.*insecure channel"):
+            await use(channel, "tea")
 
 
 @pytest.mark.parametrize(

@@ -93,7 +93,7 @@ class Channel(api.Channel):
     async def wait_for_state_change(self, last_observed_state: Any) -> None:
         link = self._link()
         while link.state is last_observed_state:
-            await link._news.wait()
+            await link.state_changed.wait()
 
     async def channel_ready(self) -> None:
         while (state := self.get_state(try_to_connect=True)) is not READY:

@@ -24,7 +24,7 @@ close the connections in `closing`, and dial as `dial_due` says.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
@@ -103,7 +103,7 @@ class Assignment:
     max_connections: int
     max_waiting: int = MAX_WAITING
     slots: list[Slot] = field(default_factory=list)
-    waiting: deque[Waiter] = field(default_factory=deque)
+    waiting: OrderedDict[Waiter, None] = field(default_factory=OrderedDict)
     granted: list[Waiter] = field(default_factory=list)
     """Waiters that have just got their slot. The caller wakes them and clears the list."""
     closing: list[Connection] = field(default_factory=list)
@@ -154,7 +154,7 @@ class Assignment:
         if len(self.waiting) >= self.max_waiting:
             raise OverloadedError(f"{len(self.waiting)} calls wait for a connection")
         waiter = Waiter(avoid)
-        self.waiting.append(waiter)
+        self.waiting[waiter] = None
         return waiter
 
     def take(self, now: float) -> Slot | None:
@@ -185,8 +185,8 @@ class Assignment:
         if waiter.slot is not None:
             slot, waiter.slot = waiter.slot, None
             self.ended(slot, now)
-        elif waiter in self.waiting:
-            self.waiting.remove(waiter)
+        else:
+            self.waiting.pop(waiter, None)
 
     def ended(self, slot: Slot, now: float) -> bool:
         """Record that a call on the connection `slot` has ended.
@@ -311,8 +311,8 @@ class Assignment:
 
     def _grant(self, now: float) -> None:
         self._set_limits(now)
-        while self.waiting and (slot := self._assign(now, self.waiting[0].avoid)) is not None:
-            waiter = self.waiting.popleft()
+        while self.waiting and (slot := self._assign(now, next(iter(self.waiting)).avoid)) is not None:
+            waiter, _ = self.waiting.popitem(last=False)
             waiter.slot = slot
             self.granted.append(waiter)
 

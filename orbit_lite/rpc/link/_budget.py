@@ -361,7 +361,7 @@ class Backlog(Watchers):
     def _wake_next(self) -> None:
         self._next = None
         while self._futures and not self.is_full:
-            first = self._futures.pop(0)
+            first, _ = self._futures.popitem(last=False)
             if not first.done():  # else it was cancelled
                 first.set_result(None)
                 self._next = first.get_loop().call_soon(self._wake_next)  # after the first one has run

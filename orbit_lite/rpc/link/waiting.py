@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
 
 from orbit_lite import _lazy
@@ -27,7 +27,7 @@ class Places:
     def __init__(self, free: Callable[[], int]) -> None:
         self._free = free
         #: The waiting calls. If there are none, `offer` does nothing.
-        self.waiters: deque[asyncio.Future[None]] | tuple[()] = ()  # most connections never need one
+        self.waiters: OrderedDict[asyncio.Future[None], None] | tuple[()] = ()  # most connections never need one
         #: Offered places that nobody has taken yet. While there are such, or waiters, a new call must wait its turn.
         self.offers = 0
 
@@ -44,8 +44,8 @@ class Places:
 
     async def _wait(self) -> None:
         place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiters = self.waiters = self.waiters or deque()
-        waiters.append(place)
+        waiters = self.waiters = self.waiters or OrderedDict()
+        waiters[place] = None
         collect_while_stuck(self._first_waiter)
         try:
             await place
@@ -53,13 +53,13 @@ class Places:
             if place.done() and not place.cancelled():
                 self.offers -= 1
                 self.offer()
-            elif place in waiters:
-                waiters.remove(place)
+            else:
+                waiters.pop(place, None)
             raise
         self.offers -= 1
 
     def _first_waiter(self) -> object:
-        return self.waiters[0] if self.waiters else None
+        return next(iter(self.waiters), None)
 
     def offer(self) -> None:
         """Wake as many waiting calls as the connection's limit on concurrent streams now allows, oldest first."""
@@ -67,7 +67,7 @@ class Places:
             return
         free = self._free() - self.offers
         while self.waiters and free > 0:
-            place = self.waiters.popleft()
+            place, _ = self.waiters.popitem(last=False)
             if not place.done():
                 place.set_result(None)
                 self.offers += 1
@@ -80,18 +80,17 @@ class Watchers:
     __slots__ = ("_futures",)
 
     def __init__(self) -> None:
-        self._futures: list[asyncio.Future[None]] | None = None
+        self._futures: OrderedDict[asyncio.Future[None], None] | None = None
 
     async def wait(self) -> None:
         """Wait until the next call of `wake`. Afterwards, check whether the change that you wait for has happened."""
         waiter = asyncio.get_running_loop().create_future()
-        futures = self._futures = self._futures or []
-        futures.append(waiter)
+        futures = self._futures = self._futures or OrderedDict()
+        futures[waiter] = None
         try:
             await waiter
         except BaseException:  # cancelled
-            if waiter in futures:
-                futures.remove(waiter)
+            futures.pop(waiter, None)
             raise
 
     def wake(self) -> None:

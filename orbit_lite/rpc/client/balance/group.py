@@ -1,7 +1,7 @@
 """The endpoints of one service in a pool: follows the resolvers, and lets calls wait for an endpoint that is ready.
 
 An endpoint is dialled when a policy first considers it. A call waits a quarter of a second for that dial, and then goes
-elsewhere. Endpoints that are down are dialled in the background for as long as calls are made.
+elsewhere. Endpoints that are down are dialled in the background for as long as calls are made, or wait.
 """
 
 from __future__ import annotations
@@ -9,17 +9,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Container, Coroutine, Iterator, Mapping
-from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
+from itertools import takewhile
 from math import inf
 from time import monotonic
 from typing import Any
 
-from orbit_lite._runtime.loop_hooks import News, cancel_before_close
+from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
+from orbit_lite.rpc.client._outage import WaitingCalls
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
@@ -37,10 +39,23 @@ __all__ = ["EndpointGroup"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Seconds after which a waiting call checks again: a breaker admits its probe without any event.
+#: Seconds after which the oldest waiting call checks again: a breaker admits its probe without any event.
 _RECHECK = 1.0
 #: Most problems that an error names.
 _SHOWN = 3
+
+
+@dataclass(slots=True, eq=False)
+class _Call:
+    """A call that waits for a ready endpoint.
+
+    Attributes:
+        began: when the wait began, in monotonic seconds.
+        member: the endpoint for whose dial the call waits, or None if it waits for any endpoint.
+    """
+
+    began: float
+    member: Member | None
 
 
 class EndpointGroup:
@@ -77,7 +92,8 @@ class EndpointGroup:
         self.name = ", ".join(source.name for source in self._sources)
         self._balancer: Balancer[Member] = Balancer(self.rules, random.random)
         self._sweep_at = -inf
-        self._news = News()
+        self._waiting: WaitingCalls[_Call] = WaitingCalls()
+        self._failing_fast: OrderedDict[_Call, None] = OrderedDict()  # the waiting calls without `for_ready`
         self._tasks = Tasks()
         self._claim = LoopClaim(self.name)
         self._is_closed = False
@@ -110,7 +126,7 @@ class EndpointGroup:
         for member in self.members.values():
             member.pooled.retire_for_resting_loop()
             member.pooled.dialer.claim.check()
-        if self._claim.is_resting and not self._news.is_awaited and not self._is_closed:
+        if self._claim.is_resting and self._waiting.oldest is None and not self._is_closed:
             for task in self._tasks.running:  # that loop has no connection and no call, so the resolvers move here
                 task.cancel()
             self._claim.holders.clear()
@@ -122,7 +138,8 @@ class EndpointGroup:
             self._drop_remains()
 
     def _drop_remains(self) -> None:
-        self._news = News()
+        self._waiting = WaitingCalls()
+        self._failing_fast.clear()
         self._tasks = Tasks()
         self._unstarted = [source for source in self._sources if not source.is_fixed]
         for member in self.members.values():
@@ -142,7 +159,18 @@ class EndpointGroup:
             deadline: in monotonic seconds.
             for_ready: keep waiting even if all endpoints have failed.
         """
-        began = now = monotonic()
+        with self._waiting.joined_by(_Call(monotonic(), member)) as call:
+            if not for_ready:
+                self._failing_fast[call] = None
+            try:
+                return await self._wait(call, deadline, tried, for_ready=for_ready)
+            finally:
+                self._failing_fast.pop(call, None)
+
+    async def _wait(self, call: _Call, deadline: float, tried: Container[Member], *, for_ready: bool) -> Member:
+        waiting = self._waiting
+        member = call.member
+        now = call.began
         while member is None or not member.is_ready:
             if self._is_closed:
                 raise ConnectError("the channel is closed", peer=self.name, retryable=False)
@@ -151,17 +179,21 @@ class EndpointGroup:
             if member is None and not for_ready:
                 if (refusing := next((one for one in self.members.values() if one.is_ready), None)) is not None:
                     return refusing
-                if not self._is_pending(began):
+                if not self._is_pending(call.began):
                     raise ConnectError(self.problems(), peer=self.name)
             if now >= deadline:
                 raise DeadlineExceeded(f"the deadline passed: {self.problems()}", executed=Executed.NO, peer=self.name)
-            with suppress(TimeoutError):
-                until = min(deadline, inf if member is None else member.awaited_until)
-                async with asyncio.timeout(min(until - now, _RECHECK)):
-                    await self._news.wait()
+            until = deadline if member is None else min(deadline, member.awaited_until)
+            if member is not None or call is waiting.oldest:
+                until = min(until, now + _RECHECK)
+            call.member = member
+            await waiting.sleep(call, until - now)
             now = monotonic()
             if member is None or not (member.is_ready or now < member.awaited_until < inf):
                 member = self.pick_now(now, tried)
+        is_probe = member.pooled.admission.breaker.is_open
+        if call.member is None and call is waiting.oldest and not is_probe:
+            waiting.wake_all()
         return member
 
     def _is_pending(self, since: float) -> bool:
@@ -229,6 +261,7 @@ class EndpointGroup:
         """
         sources = () if self._is_closed else self._sources
         zones = {endpoint: zone for source in sources for endpoint, zone in (source.found or {}).items()}
+        has_changed = self._is_closed or zones.keys() != self.members.keys()
         old, self.members = self.members, {}
         for endpoint, zone in zones.items():
             if (member := old.pop(endpoint, None)) is None:
@@ -242,11 +275,37 @@ class EndpointGroup:
             member.pooled.observers.remove(member.observer)
             self._pool.let_go(member.pooled)
         self._balancer.update(list(self.members.values()))
-        self.wake()
+        if has_changed:
+            self.wake()
+        else:
+            self._waiting.wake_oldest()  # if there are no endpoints, it has the resolvers look again
+            self._wake_failed_calls()
+            self._update_state()
 
     def wake(self) -> None:
         """Wake the calls that wait for a ready endpoint, so that they check again."""
-        self._news.wake()
+        self._waiting.wake_all()
+        self._update_state()
+
+    def _member_failed(self, member: Member, *, was_awaited: bool) -> None:
+        """Wake the calls that must now go elsewhere or fail. If other calls wait on, dial the endpoint again.
+
+        Args:
+            was_awaited: whether calls may have picked the endpoint, since it was not known to be down.
+        """
+        if was_awaited:
+            self._waiting.wake(call for call in self._waiting.asleep if call.member is member)
+        self._wake_failed_calls()
+        if self._waiting.asleep:
+            member.connect(monotonic())
+        self._update_state()
+
+    def _wake_failed_calls(self) -> None:
+        """Wake the calls that have no dial or resolver left to wait for. If a call has one, so has each later call."""
+        self._waiting.wake(takewhile(lambda call: not self._is_pending(call.began), self._failing_fast))
+
+    def _update_state(self) -> None:
+        """Let a subclass react after an endpoint or a resolver has changed."""
 
     def refresh(self) -> None:
         """Have the resolvers look up the service's endpoints again soon, before their regular interval has passed."""

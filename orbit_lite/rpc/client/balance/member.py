@@ -118,9 +118,12 @@ class Member(Backend):
     def _found(self, problem: str) -> None:
         self.is_ready, self.problem = not problem, problem
         if problem:
+            was_awaited = self.awaited_until > -inf
             self.awaited_until, self.failed_at = -inf, monotonic()
             self._group.refresh()
-        self._group.wake()
+            self._group._member_failed(self, was_awaited=was_awaited)
+        else:
+            self._group.wake()
 
     def connection_left(self) -> None:
         """Handle the loss of a connection to this endpoint. The next call that picks the endpoint dials it again.
@@ -132,7 +135,8 @@ class Member(Backend):
         while self._watches:
             self._watches.pop().cancel()
         self._group.refresh()
-        self._group.wake()
+        if self._dialling is None:  # otherwise the dial's result decides which calls to wake
+            self._group.wake()
 
     def drop_remains(self) -> None:
         """Forget the tasks of an event loop that was closed without ending them. The next call dials again."""
