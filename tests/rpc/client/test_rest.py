@@ -244,7 +244,7 @@ async def test_a_long_burst_notices_a_goaway_and_sends_each_request_as_it_was(pe
 
 
 @pytest.mark.slow
-@pytest.mark.no_uvloop
+@needs.asyncio_loop
 async def test_one_pause_delays_only_the_first_call_beside_a_download(peer, client, monkeypatch):
     channel, connection = client
     loop = asyncio.get_running_loop()
