@@ -16,7 +16,7 @@ from orbit_lite._actors.collections.discovery import declare_collections
 from orbit_lite._actors.indexes.fields import Indexes
 from orbit_lite._actors.state import StateType, Upgrade
 from orbit_lite._values.changes.upgrades import owners_of
-from orbit_lite._values.fields import hint_of, is_record
+from orbit_lite._values.fields import hint_of, is_message, is_record
 from orbit_lite._values.methods import Method, refusal
 from orbit_lite.config import Duration
 from orbit_lite.errors import ParseError, Status, quote
@@ -156,6 +156,8 @@ def share_upgrades(definition: ActorDefinition, *, is_hosted: bool = False) -> N
         ]
         for owner, hint, upgrades in saved:
             cls = get_origin(hint) or hint
+            if is_message(cls) and not upgrades and owner not in owners_of(cls):
+                continue  # so a message's stamp does not depend on the actors that a process has imported
             if is_record(cls) and (is_hosted or owner not in owners_of(cls)):
                 owners_of(cls)[owner] = tuple(upgrades)
 

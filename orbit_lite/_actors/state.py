@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import CodeType
-from typing import Any, get_origin
+from typing import TYPE_CHECKING, Any, get_origin
 
 from orbit_lite._values.base import STATE, Gap, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
@@ -29,8 +29,7 @@ from orbit_lite._values.changes.stamps import on_doubt
 from orbit_lite._values.changes.unknown import inherit
 from orbit_lite._values.changes.upgrades import objects_in
 from orbit_lite._values.defaults import computed_fields, makes_constant
-from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
-from orbit_lite._values.messages import MessageCodec, codec_of
+from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_message, is_record
 from orbit_lite._values.methods import Method, instructions
 from orbit_lite._values.notes import detach, difference
 from orbit_lite._values.plain import Misfit, name_of, shown
@@ -40,6 +39,9 @@ from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
 from orbit_lite.fast import FAST
 from orbit_lite.model.json import parse_strictly, write_json
+
+if TYPE_CHECKING:
+    from orbit_lite._values.messages.states import MessageStates
 
 __all__ = ["BadState", "StateCodec", "StateType", "Upgrade", "sets_state", "show_state", "state_type"]
 
@@ -59,30 +61,32 @@ class BadState(SerializationError):
 class StateType:
     """Describes how the states of one actor class are created, encoded and decoded.
 
-    The values of a durable collection are also described by a `StateType`. For them, the last three attributes differ
-    from their defaults.
+    The values of a durable collection are also described by a `StateType`. For them, `name`, `upgrades_in` and
+    `upgraded` differ from their defaults.
 
     Attributes:
         cls: the class of the state.
         new: returns the state of an actor that was never saved.
-        form: converts a state to JSON, or encodes a protobuf message.
+        form: converts a state to JSON.
         upgrades: functions that migrate older states, oldest first.
         default: the bytes of a new state; None if two new states may differ.
         is_init_constant: the actor's class has no `__init__`, so all its instances begin with the same `state`.
         name: what error messages call the value.
         upgrades_in: the place in the user's code where error messages say to add an upgrade.
         upgraded: a function that applies one upgrade to the saved fields; None to apply it as for an actor's state.
+        message: encodes a state that is a protobuf message; None for any other class.
     """
 
     cls: type
     new: Callable[[], Any]
-    form: Conversion | MessageCodec
+    form: Conversion
     upgrades: tuple[Upgrade, ...] = ()
     default: bytes | None = None
     is_init_constant: bool = False
     name: str = "the state"
     upgrades_in: str = "`@actor(…, upgrades=[…])`"
     upgraded: Callable[[dict[str, Any], Upgrade], dict[str, Any]] | None = None
+    message: MessageStates | None = None
 
     def dump(self, state: Any) -> bytes:
         """Encode a state as bytes. Raises SerializationError if it would not be read back equal."""
@@ -190,9 +194,11 @@ class StateCodec:
         if record == UNFINISHED:
             problem = "an operator's import or rename of the actor has not finished; `orbit-lite actors audit` shows it"
             raise ClusterError(problem, retryable=True)
-        if not isinstance(form, Conversion):
-            return form.decode(states.cls, record)
         try:
+            if states.message is not None and (done := states.message.upgrades_in(record)) is not None:
+                lacking = self._lacking(done)
+                run.has_generated = bool(lacking)
+                return states.message.decode(record, lacking)
             fields = self._fields(record)
         except Misfit as error:
             raise BadState(refused(self._type.name, error).message) from error
@@ -216,16 +222,29 @@ class StateCodec:
             self._previous = form.dump(state, run)
         return state
 
-    def _fields(self, record: bytes) -> dict[str, Any]:
-        """Parse a saved record, apply the upgrades that it lacks, and return its fields."""
-        cls, upgrades, run = self._type.cls, self._type.upgrades, self._run
-        fields, done = unpack(record, run)
+    def _lacking(self, done: int) -> Sequence[Upgrade]:
+        """Return the upgrades that follow the first `done`. Raises ClusterError if the class has fewer."""
+        cls, upgrades = self._type.cls, self._type.upgrades
         if done > len(upgrades):
             problem = f"{cls.__name__} has had {done} upgrades, and this node knows {len(upgrades)}: update the node"
             raise ClusterError(problem, retryable=True)
-        if run.stamp and upgrades[done:]:
+        return upgrades[done:]
+
+    def _fields(self, record: bytes) -> dict[str, Any]:
+        """Parse a saved record, apply the upgrades that it lacks, and return its fields."""
+        cls, run = self._type.cls, self._run
+        fields, done = unpack(record, run)
+        lacking = self._lacking(done)
+        if lacking and is_message(cls):
+            from orbit_lite._values.messages.upgrades import fields_for_upgrades  # noqa: PLC0415  # it loads betterproto
+
+            if self._type.upgraded is None:
+                fields = fields_for_upgrades(cls, fields)
+            else:
+                fields["value"] = fields_for_upgrades(cls, fields["value"])
+        if run.stamp and lacking:
             run.as_saved = objects_in(fields)
-        for upgrade in upgrades[done:]:
+        for upgrade in lacking:
             if self._type.upgraded is not None:
                 fields = self._type.upgraded(fields, upgrade)
             else:
@@ -274,10 +293,11 @@ class StateCodec:
 
     def _write(self, state: Any, last: bytes | None) -> bytes:
         states, form = self._type, self._type.form
-        if not isinstance(form, Conversion):
+        # A message that was saved as JSON stays JSON while it has unknown fields, since their numbers are not known.
+        if states.message is not None and not self._run.unknown:
             if not isinstance(state, states.cls):
                 raise BadState(f"{self._type.name} must be {states.cls.__name__}, not {shown(state)}")
-            return form.encode(state)
+            return states.message.encode(state, len(states.upgrades))
         try:
             written = self._dump(form, state)
         except Exception as error:  # a value of another class may raise anything
@@ -336,8 +356,8 @@ def show_state(data: bytes, states: StateType | None) -> str:
         data: the saved bytes.
         states: describes the state's class; None if this process does not know it.
     """
-    if states is not None and not isinstance(states.form, Conversion):
-        return write_json(states.form.to_json(states.load(data)))
+    if states is not None and states.message is not None and states.message.upgrades_in(data) is not None:
+        return write_json(states.form.dump(states.load(data), Run(STATE)))
     try:
         fields = parse_strictly(data)
     except (ValueError, RecursionError):
@@ -401,10 +421,13 @@ def sets_state(functions: Iterable[Any]) -> bool:
 def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: Mapping[str, Any]) -> StateType:
     cls = get_origin(annotation) or annotation
     is_init_constant = not given and not any(hooks_of(actor))
-    if (codec := codec_of(cls)) is not None:
-        if upgrades:
-            raise ConfigurationError(f"{actor.__name__}: a message has no upgrades; it evolves by its schema's rules")
-        return StateType(cls, cls, codec, default=b"", is_init_constant=is_init_constant)
+    if is_message(cls):
+        from orbit_lite._values.messages.states import MessageStates  # noqa: PLC0415  # it loads betterproto
+
+        message = MessageStates(cls)
+        default = message.header(len(upgrades))
+        # An item's stamp names the class, so it is never empty, and tells protobuf's JSON from a dataclass.
+        return StateType(cls, cls, conversion_of(cls, "item"), upgrades, default, is_init_constant, message=message)
     if not is_record(cls):
         kinds = "a dataclass, an attrs class, a pydantic model or a protobuf message"
         raise ConfigurationError(f"the state of {actor.__name__} must be {kinds}, not {name_of(annotation)}")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 _TOGETHER = {
     ("actors", "_actors"): "actor_config mailbox ports proxy raised reference registry state transactions",
     ("actors", "_actors.calls"): "at_once cell failures in_flight places population routing",
-    ("actors", "_values"): "arguments forms messages methods plain texts",
+    ("actors", "_values"): "arguments forms methods plain texts",
     ("actors.transactions", "_actors.transactions"): "coordinator driver locks ports running",
     ("cli", "cli._cluster"): "certificates events raft rebalance top",
     ("cli", "cli._data"): "actors invoke transactions",
@@ -54,6 +54,7 @@ RELOCATED = {
     "actors.durable": "_actors.turns.activation",
     "actors.durable_cell": "_actors.turns.turn",
     "actors.held": "_store.prepared",
+    "actors.messages": "_values.messages.old_names",
     "actors.placement": "directory.placement",
     "actors.schedule": "_actors.scheduled.schedule",
     "actors.seeking": "_actors.calls.locator",

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum
-from functools import cache
+from functools import cache, lru_cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeVar, Union, get_args, get_origin
 
@@ -15,11 +15,10 @@ from orbit_lite._values.base import Converter, Load, Run
 from orbit_lite._values.changes.members import narrowing
 from orbit_lite._values.changes.stamps import BLANK, cut, word_for
 from orbit_lite._values.changes.upgrades import Owners, owners_of, upgrading
-from orbit_lite._values.classes import of_class, of_message, of_named_tuple, of_typed_dict
+from orbit_lite._values.classes import of_class, of_named_tuple, of_typed_dict
 from orbit_lite._values.containers import ANY, ARRAYS, MAPS, of_array, of_map
-from orbit_lite._values.fields import Field, fields_of, hint_of, is_model, is_record, substituted
+from orbit_lite._values.fields import Field, fields_of, hint_of, is_message, is_model, is_record, substituted
 from orbit_lite._values.hints import of_constrained, prepared
-from orbit_lite._values.messages import codec_of
 from orbit_lite._values.models import of_field, of_model, of_special, refers_to
 from orbit_lite._values.plain import ANYTHING, Misfit, Named, constraints_of, name_of, plain_of
 from orbit_lite._values.scalars import SCALARS, of_enum, of_literal, of_scalar
@@ -74,7 +73,7 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
     owners, load_unchanged = tuple(builder.owners), converter.load
     words = [word for word in sorted(builder.words, key=builder.words.__getitem__) if word not in builder.tagged]
     types = cut("-".join(words[kind == "state" :]), _LONGEST_STAMP)
-    own = owners[0] if kind != "value" and is_record(converter.cls) else None
+    own = owners[0] if kind != "value" and is_record(converter.cls) and not is_message(converter.cls) else None
 
     def stamp() -> str:
         counts = ""
@@ -260,8 +259,8 @@ class Builder:
     def _class(self, annotation: Any, cls: Any) -> Converter:
         if not isinstance(cls, type):
             raise _unknown(annotation)
-        if (codec := codec_of(cls)) is not None:
-            return of_message(cls, codec)
+        if is_message(cls):
+            return self._message(cls)
         if issubclass(cls, Enum):
             return of_enum(cls)
         if is_record(cls):
@@ -284,6 +283,12 @@ class Builder:
             generic = next(filter(get_args, (annotation, *getattr(cls, "__orig_bases__", ()))), None)
             return self._map(annotation, cls, get_args(generic), None)
         raise _unknown(annotation)
+
+    def _message(self, cls: type) -> Converter:
+        from orbit_lite._values.messages.converter import of_message  # noqa: PLC0415  # it loads betterproto
+
+        self.owners.append(owners_of(cls))
+        return of_message(cls, partial(_as_dataclass, cls), is_adapting=self.is_adapting)
 
     def _dataclass(self, annotation: Any, cls: Any) -> Converter:
         """Return the converter of a dataclass or of an attrs class."""
@@ -340,6 +345,24 @@ class Builder:
         values = self.build(int | float if issubclass(usual, Counter) else value)
         self.has_maps |= is_record(values.cls)
         return of_map(annotation, usual, keys, values, like=_sample(default))
+
+
+class _DataclassBuilder(Builder):
+    """Builds converters that read messages as release 0.9.0 has saved them; see `messages.old_forms`."""
+
+    def _message(self, cls: type) -> Converter:
+        from orbit_lite._values.messages.old_forms import with_both_spellings  # noqa: PLC0415  # it loads betterproto
+
+        converter = self._dataclass(cls, cls)
+        load = with_both_spellings(cls, converter.load)
+        return replace(converter, load=upgrading(cls, load) if self._depth else load)  # `of_message` upgrades the top
+
+
+@lru_cache(1024)
+def _as_dataclass(cls: type) -> tuple[Load, set[str]]:
+    builder = _DataclassBuilder()
+    load = builder.build(cls).load
+    return load, {word for word, depth in builder.words.items() if depth}
 
 
 def _with_default(hint: Any, field: Field) -> Any:

@@ -1,4 +1,4 @@
-"""Converters of dataclasses, attrs classes, named tuples, typed dicts and messages."""
+"""Converters of dataclasses, attrs classes, named tuples and typed dicts."""
 
 from __future__ import annotations
 
@@ -15,9 +15,8 @@ from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import computed_fields, has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
 from orbit_lite._values.hints import new_problems, problems_in, run_after_validators
-from orbit_lite._values.messages import MessageCodec
 from orbit_lite._values.plain import Misfit
-from orbit_lite.errors import OrbitError, quote
+from orbit_lite.errors import quote
 
 if TYPE_CHECKING:
     from orbit_lite._values.build import Builder
@@ -243,34 +242,3 @@ def _is_required(cls: Any, name: str) -> bool:
     while (origin := get_origin(hint)) is Annotated or getattr(origin, "_name", "") == "ReadOnly":
         hint = get_args(hint)[0]
     return origin is Required or (origin is not NotRequired and name in cls.__required_keys__)
-
-
-def of_message(cls: type, codec: MessageCodec) -> Converter:
-    """Return the converter of a message class, such as a protobuf message, whose schema defines its JSON."""
-
-    def dump(value: Any, run: Run) -> Any:
-        if not isinstance(value, cls):
-            raise misfit(cls, value)
-        written = codec.to_json(value)
-        return with_unknown(value, written, run) if run.unknown and isinstance(written, dict) else written
-
-    def is_known(name: str) -> bool:
-        try:
-            codec.from_json(cls, {name: None})
-        except OrbitError:
-            return False
-        return True
-
-    def load(value: Any, run: Run) -> Any:
-        try:
-            return codec.from_json(cls, value)
-        except OrbitError:
-            if run.use is not STATE or not isinstance(value, dict):
-                raise
-        unknown = {name: item for name, item in value.items() if not is_known(name)}
-        made = codec.from_json(cls, {name: item for name, item in value.items() if name not in unknown})
-        keep(made, unknown, run)
-        run.gaps.append(Gap(cls.__name__, (*unknown,), ()))
-        return made
-
-    return Converter(dump, load, cls)

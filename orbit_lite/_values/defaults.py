@@ -23,8 +23,16 @@ from functools import lru_cache, partial
 from types import CodeType, FunctionType, NoneType
 from typing import Any, get_origin
 
-from orbit_lite._values.fields import Field, annotations_of, config_of, fields_of, hooks_of, is_record, users_function
-from orbit_lite._values.messages import codec_of
+from orbit_lite._values.fields import (
+    Field,
+    annotations_of,
+    config_of,
+    fields_of,
+    hooks_of,
+    is_message,
+    is_record,
+    users_function,
+)
 
 LITERALS = (NoneType, bool, int, float, str, bytes, decimal.Decimal, timedelta)
 _CONTAINERS = (list, tuple, set, frozenset, dict, collections.deque, collections.Counter, collections.OrderedDict)
@@ -57,7 +65,7 @@ def makes_constant(factory: Any) -> bool:
     """
     if not isinstance(cls := get_origin(factory) or factory, type):
         return False
-    if cls in _PLAIN or codec_of(cls) is not None:
+    if cls in _PLAIN or is_message(cls):
         return True
     return _has_fields(cls) and not may_generate(cls) and all(map(has_constant_default, fields_of(cls)))
 
@@ -79,7 +87,7 @@ def computed_fields(cls: type) -> frozenset[str]:
             return False
         return all(_is_literal(node, {*_makers(field.default)}) for node in found)
 
-    fields = fields_of(cls) if _has_fields(cls) and codec_of(cls) is None else ()
+    fields = fields_of(cls) if _has_fields(cls) and not is_message(cls) else ()
     return frozenset(field.name for field in fields if not is_literal(field))
 
 

@@ -47,6 +47,11 @@ def is_model(cls: type) -> bool:
     return hasattr(cls, "__pydantic_generic_metadata__")
 
 
+def is_message(cls: object) -> bool:
+    """Return whether `cls` is a protobuf message class. A program that has such a class has imported betterproto."""
+    return isinstance(cls, type) and getattr(sys.modules.get("betterproto"), "Message", None) in cls.__mro__
+
+
 def is_record(cls: object) -> bool:
     """Return whether `cls` is a dataclass, an attrs class or a pydantic model."""
     return isinstance(cls, type) and (dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__") or is_model(cls))

@@ -17,8 +17,7 @@ from itertools import pairwise
 from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any
 
-from orbit_lite._values.fields import fields_of, hooks_of, is_record, users_function
-from orbit_lite._values.messages import codec_of
+from orbit_lite._values.fields import fields_of, hooks_of, is_message, is_record, users_function
 from orbit_lite._values.methods import instructions
 from orbit_lite._values.snapshot import IMMUTABLE
 from orbit_lite.fast import IS_KNOWN_PYTHON
@@ -124,7 +123,7 @@ def _runs_code(cls: type, attributes: set[str]) -> bool:
     Reading means applying an operator to it, or getting one of `attributes`. Either may run the user's code, such as a
     property. A defaultdict also changes, because it creates missing items.
     """
-    if cls is defaultdict or codec_of(cls) is not None:  # reading creates their missing items or fields
+    if cls is defaultdict or is_message(cls):  # reading creates their missing items or fields
         return True
     if not is_record(cls):
         attributes = attributes - _names(cls)  # Python has made these descriptors

@@ -15,8 +15,7 @@ from itertools import chain
 from operator import attrgetter, is_
 from typing import Any
 
-from orbit_lite._values.fields import fields_of, is_model, is_record
-from orbit_lite._values.messages import codec_of
+from orbit_lite._values.fields import fields_of, is_message, is_model, is_record
 from orbit_lite._values.scalars import SCALARS
 from orbit_lite._values.texts import TEXTS
 
@@ -107,7 +106,7 @@ def _readers(cls: Any, objects: list[Any]) -> tuple[list[Callable[[Any], Any]], 
         return [len], [items]
     if cls is bytearray:
         return [bytes], []
-    if codec_of(cls) is not None:
+    if is_message(cls):
         return [type], [partial(map, vars, objects)]
     if not is_record(cls):
         raise TypeError(cls)

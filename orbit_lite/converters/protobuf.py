@@ -15,7 +15,7 @@ __all__ = ["ProtobufCodec"]
 
 
 class ProtobufCodec:
-    """The `MessageCodec` for betterproto messages: converts them to and from canonical JSON and the binary form."""
+    """Converts betterproto messages to and from canonical JSON and the binary form."""
 
     def knows(self, cls: Any) -> bool:
         """Return whether `cls` is a betterproto message class, which this codec can convert."""

@@ -11,10 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite._actors.state import StateType, Upgrade, state_type
-from orbit_lite._values.messages import message_codecs
 from orbit_lite._values.record import split_stamp
 from orbit_lite.actors import ActorSystem, actor
-from orbit_lite.converters.protobuf import ProtobufCodec
 from orbit_lite.errors import ClusterError, ConfigurationError, Executed, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_proto.orbit.shared import NodeIdProto
@@ -168,15 +166,11 @@ def test_only_the_annotation_of_the_state_is_read() -> None:
     assert state_type(int) is None
 
 
-def test_a_message_is_a_state_by_the_rules_of_its_schema(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite._values.messages.message_codecs", [ProtobufCodec()])
-    assert message_codecs is not None
+def test_a_message_is_a_state_by_the_rules_of_its_schema() -> None:
     kind = state(NodeIdProto)
     message = kind.load(kind.dump(NodeIdProto(key="a")) + b"\xf8\x07\x01")  # a field that the schema does not know
     assert message.key == "a"
     assert kind.dump(message).endswith(b"\xf8\x07\x01")
-    with pytest.raises(ConfigurationError, match="a message has no upgrades"):
-        state(NodeIdProto, with_tag)
 
 
 @actor("Purse")

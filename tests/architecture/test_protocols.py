@@ -92,7 +92,6 @@ UPWARD = {
     "_admin.Node": "OrbitNode",
     "_admin.Settings": "NodeConfig",
     "_runtime.RetryRule": "Retries",
-    "_values.MessageCodec": "ProtobufCodec",
     "directory.Host": "EtcdMembership",
     "raft.AddressTable": "GrpcRaftTransport",
     "raft.AskingTransport": "GrpcRaftTransport",

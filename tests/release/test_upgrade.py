@@ -20,7 +20,7 @@ from orbit_lite import OrbitClient, OrbitError
 from orbit_lite.errors import CommitRefused, UniqueViolation
 from orbit_lite.rpc import Channel
 from orbit_lite.services import HealthClient, ServingStatus
-from releases import RELEASES, VERSIONS, environment, python
+from releases import RELEASES, VERSIONS, environment, keepers, python
 from releases.bank import Archive
 from releases.diary import Diary
 from releases.shop import Order, Till
@@ -153,9 +153,9 @@ def cluster(tmp_path, reserve_port):
         )  # shown if the test has failed
 
 
-def serve(cluster, name, code, *options, **variables):
+def serve(cluster, name, code, *options, actors="releases.bank", **variables):
     options += ("--node-id", name, "--grpc-port", str(cluster.ports[name]), "--http-port", "off")
-    common = ("--no-config", "--die-with-parent", "--actors", "releases.bank", "--log-format", "text")
+    common = ("--no-config", "--die-with-parent", "--actors", actors, "--log-format", "text")
     if code is NEW:
         options += ("--actors", "releases.diary")
     cluster.nodes[name] = cluster.spawn(name, code, "orbit_lite", "serve", *common, *options, **SHORT_LOG, **variables)
@@ -385,6 +385,43 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit,
             await start(name, NEW)
         await cluster.until("entries are packed", is_packed)
         await cluster.progress(kinds, calls=4)
+    await cluster.finish()
+
+
+@pytest.mark.parametrize("places", ["raft"], indirect=True)
+@pytest.mark.parametrize(("commit", "lacking"), [("706738cf", "items"), ("578f5569", "DefaultLetter")])
+async def test_actors_that_keep_messages_upgrade_as_the_manual_says(commit, lacking, places, code_of, cluster):
+    async def start(name, code, *, has_keepers=True):
+        if name in cluster.nodes:
+            await cluster.stop(name)
+        actors = "releases.keepers.actors" if has_keepers else "releases.fuse"  # the bank would import the client
+        held = {"ORBIT_COMPATIBLE_WITH": VERSIONS[commit]} if code is NEW else {}
+        serve(cluster, name, code, *places[name], actors=actors, KEEPERS_LACK=lacking, **held)
+        await cluster.ready(name)
+
+    async def keep(code, key, *verbs, **variables):
+        arguments = ("releases.keepers", cluster.url("n1"), key, *verbs)
+        await asyncio.to_thread(keepers.run, cluster.folder, *arguments, code=code, KEEPERS_LACK=lacking, **variables)
+
+    async def all_vote():
+        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
+
+    old = code_of(commit)
+    keepers.generate(cluster.folder, old)
+    await asyncio.gather(*(start(name, old) for name in cluster.ports))
+    await cluster.until("all nodes vote", all_vote)
+    await keep(old, "a", "begin")
+    if commit == "578f5569":
+        for name in cluster.ports:
+            await start(name, NEW, has_keepers=False)
+    for name in cluster.ports:
+        await start(name, NEW)
+        await cluster.command(NEW, "rebalance")
+        await keep(old, "a", "visit", KEEPERS_IMPORT="first")
+        await keep(NEW, "a", "read")
+    report = await cluster.command(NEW, "actors", "check", "--actors=releases.keepers.actors")
+    assert report["findings"] == []
+    await keep(NEW, "a", "finish")
     await cluster.finish()
 
 

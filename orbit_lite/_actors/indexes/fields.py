@@ -30,10 +30,9 @@ from uuid import UUID
 from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._store.keys import Keys, keys_of
 from orbit_lite._values.base import STATE, Run, refused
-from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.build import conversion_of
 from orbit_lite._values.changes.upgrades import has_had, owners_of
-from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_record
-from orbit_lite._values.messages import codec_of
+from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_message, is_record
 from orbit_lite._values.plain import Misfit
 from orbit_lite._values.record import pack, unpack, with_stamp
 from orbit_lite.config import suggestion
@@ -77,11 +76,13 @@ class Field:
     is_unique: bool = False
     #: The key of the field's default, if the index's name covers that default.
     default: bytes = b""
+    #: Whether the field is in a oneof of a message. It then counts as None while it is not set.
+    is_in_oneof: bool = False
 
     def key_in(self, state: object) -> bytes:
         """Return the index key for this field's value in a state. Raises BadState if the value has no key."""
         try:
-            return self.keys.encode(getattr(state, self.name))
+            return self.keys.encode(getattr(state, self.name, None) if self.is_in_oneof else getattr(state, self.name))
         except (Misfit, AttributeError) as error:
             raise BadState(refused(f"the state.{self.name}", error).message) from error
 
@@ -111,8 +112,7 @@ class Indexes:
 
     def __init__(self, actor: type, states: StateType) -> None:
         self.states = states
-        is_message = not isinstance(states.form, Conversion)
-        self.annotations = {} if is_message else dict(_annotations(hint_of(actor, "state", states.cls)))
+        self.annotations = dict(_annotations(hint_of(actor, "state", states.cls)))
         self.upgrades = states.upgrades or tuple(chain.from_iterable(owners_of(states.cls).values()))
         self.fields = tuple(self._indexed())
         self.has_unique = any(field.is_unique for field in self.fields)
@@ -124,7 +124,7 @@ class Indexes:
 
     def _indexed(self) -> Iterator[Field]:
         cls = self.states.cls
-        defaults = {field.name: field.default for field in fields_of(cls)} if self.annotations else {}
+        defaults = {field.name: field.default for field in fields_of(cls)}
         for name, annotation in self.annotations.items():
             try:
                 if not (kinds := list(_index_kinds(annotation, [cls]))):
@@ -144,8 +144,10 @@ class Indexes:
         owner = self.states.cls.__name__
         if name not in self.annotations:
             raise InvalidQuery(f"{owner} has no field {quote(name)!r}{suggestion(name, self.annotations)}")
+        is_in_oneof = self.states.message is not None and self.states.message.is_in_oneof(name)
+        annotation = self.annotations[name] | None if is_in_oneof else self.annotations[name]
         try:
-            return Field(name, self.annotations[name], keys_of(self.annotations[name]))
+            return Field(name, annotation, keys_of(annotation), is_in_oneof=is_in_oneof)
         except ConfigurationError as error:
             raise InvalidQuery(f"{owner}.{name} cannot be compared: {error.message}") from error
 
@@ -183,6 +185,8 @@ class Indexes:
 
         The caller must already know that `record` can be decoded.
         """
+        if self.states.message is not None and (count := self.states.message.upgrades_in(record)) is not None:
+            return count == len(self.states.upgrades)
         _, done = unpack(record, run := Run(STATE))
         if self.states.upgrades:
             return done == len(self.upgrades)
@@ -281,7 +285,7 @@ def _index_kinds(annotation: Any, seen: list[Any]) -> Iterator[type]:
         ConfigurationError: such an annotation is nested inside the type, as in `list[Annotated[str, Indexed]]`.
     """
     origin, parts = get_origin(annotation) or annotation, get_args(annotation)
-    if origin is Literal or (isinstance(origin, type) and codec_of(origin)) or any(origin is known for known in seen):
+    if origin is Literal or is_message(origin) or any(origin is known for known in seen):
         return
     is_inside = False
     if origin is Annotated:

@@ -25,7 +25,6 @@ from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._actors.turns.declared import Declared, key_of_position
 from orbit_lite._values.base import Run
 from orbit_lite._values.fields import fields_of, is_record
-from orbit_lite._values.messages import codec_of
 from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.fast import IS_KNOWN_PYTHON
 from orbit_lite.model._limits import LARGEST_ROW
@@ -270,7 +269,7 @@ def _nature(cls: Any) -> tuple[bool, list[str] | None]:
         return False, None
     if getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
         return False, [field.name for field in fields_of(cls)]
-    return issubclass(cls, _CONTAINERS) or is_record(cls) or codec_of(cls) is not None, None
+    return issubclass(cls, _CONTAINERS) or is_record(cls), None
 
 
 def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:

@@ -399,7 +399,7 @@ def _describe(
     opaque = _held_by(instance)
     unopened: list[object] = []
     arguments = [*args, keywords] if has_objects else ()
-    request.data, request.given_data = data_digests(function, arguments, opaque, unopened)
+    request.data, request.given_data = data_digests(function, arguments, opaque, unopened, history.saved_data)
     if unopened:
         replay.twins.note(request.name, (request.digest, request.target, request.data), unopened)
     if has_objects and request.name in history.earlier_names:

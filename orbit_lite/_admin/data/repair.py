@@ -16,8 +16,7 @@ from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node
 from orbit_lite._store.prepared import committed_state
-from orbit_lite._values.base import refused
-from orbit_lite._values.build import Conversion
+from orbit_lite._values.base import ARGUMENT, STATE, Run, refused
 from orbit_lite._values.fields import fields_of
 from orbit_lite._values.plain import Misfit
 from orbit_lite._values.record import UPGRADES, pack
@@ -155,15 +154,18 @@ def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) 
         record: the stored state. None builds the state from `given` alone.
         given: the new JSON values, by the field names of the current class.
     """
-    if not isinstance(form := states.form, Conversion):
-        saved: Any = {} if record is None else form.to_json(states.load(record))
-        return form.encode(form.from_json(states.cls, saved | given))
+    form, message = states.form, states.message
+    if message is not None:
+        saved = {} if record is None else message.without(form.dump(states.load(record), Run(STATE)), given)
+        return states.dump(form.load(saved | given, Run(ARGUMENT)))
     given, upgrades, old = dict(given), len(states.upgrades), StateCodec(states)
     if given.pop(UPGRADES, upgrades) != upgrades:
         raise ParseError(f"leave out {UPGRADES}, and give the fields as today's class has them")
     saved_codec = StateCodec(states)
+    is_current = False
     with suppress(OrbitError):  # its stamp would not hold for the given fields, so bring it up to date first
         record = record and saved_codec.write(saved_codec.begin(record, None)[0], record)
+        is_current = True
     try:
         fields = {} if record is None else old._fields(record)
     except Misfit as error:
@@ -172,6 +174,7 @@ def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) 
         merged = pack(fields | given, upgrades, old._run)
         new = StateCodec(states)
         new._run.is_checking = True  # only the violations of the saved state may stay
+        new._run.has_protobuf_json = is_current
         new._run.violations = saved_codec._run.violations
         state = new._load(form, new._fields(merged))
     except Exception as error:  # the constructors of users' classes may raise anything

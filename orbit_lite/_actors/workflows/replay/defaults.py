@@ -7,6 +7,7 @@ from typing import Any
 
 from orbit_lite._actors.calls.parameters import Binding, form_of_parameter
 from orbit_lite._values.arguments import json_copy
+from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 
@@ -42,4 +43,4 @@ def load_defaults(binding: Binding, saved: dict[str, Any]) -> dict[str, Any]:
 def _load(method: Method, name: str, value: Any) -> Any:
     form = form_of_parameter(method, name)
     value = json_copy(value, name)
-    return value if form is None else form.load(value, name)
+    return value if form is None else form.load(value, name, stamp=BLANK)

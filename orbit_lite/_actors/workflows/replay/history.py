@@ -146,6 +146,8 @@ class History:
         self.old_matches: list[tuple[Request, StepRow]] = []
         #: The names of the steps of which release 0.3.0 has saved a row.
         self.earlier_names: set[str] = set()
+        #: The digests of the data that the rows have saved.
+        self.saved_data = {digest for row in rows for digest in (row.data, row.given_data) if digest}
         #: The names of the steps with a row that lacks `launches`. These steps are matched without that field.
         self.untyped_names = {row.name for row in rows if row.kind is _STEP and not row.launches}
         #: The reopened steps whose keys were read, and that the code asks for with other arguments.

@@ -49,7 +49,11 @@ _Opened = tuple[str, list[_Part]]
 
 
 def data_digests(
-    function: Any, arguments: Iterable[object], opaque: Container[int], unopened: list[object] | None = None
+    function: Any,
+    arguments: Iterable[object],
+    opaque: Container[int],
+    unopened: list[object] | None = None,
+    saved: Container[str] = (),
 ) -> tuple[str, str]:
     """Compute the digests of the data in a step's function and arguments.
 
@@ -58,6 +62,8 @@ def data_digests(
         arguments: the step's arguments, or nothing if all of them are plain.
         opaque: the ids of the objects to ignore, whatever their class.
         unopened: a list to which the other objects that the digest cannot look into are appended.
+        saved: the digests in the run's rows. Releases up to 0.9.0 also covered the empty values that reading a message
+            stores in it. If a row has such a digest of these data, that digest is returned.
 
     Returns:
         The digest of all data, for `StepRow.data`; and the digest without fields that have a default factory, for
@@ -68,9 +74,17 @@ def data_digests(
     digest = digest_of(walk.text_of(values))
     if unopened is not None:
         unopened += [value for value in walk.unopened if id(value) not in opaque]
-    if not walk.has_met_generated:
-        return digest, ""
-    return digest, digest_of(_Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=False).text_of(values))
+    digests = digest, _digest(values, opaque, with_generated=False) if walk.has_met_generated else ""
+    if not walk.has_met_empty or any(digest in saved for digest in digests):
+        return digests
+    earlier = partial(_digest, values, opaque, with_empty=True)
+    old_digests = earlier(with_generated=True), earlier(with_generated=False) if walk.has_met_generated else ""
+    return old_digests if any(digest in saved for digest in old_digests) else digests
+
+
+def _digest(values: list[object], opaque: Container[int], *, with_generated: bool, with_empty: bool = False) -> str:
+    walk = _Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=with_generated, with_empty=with_empty)
+    return digest_of(walk.text_of(values))
 
 
 def function_digest(function: Any, actor: object) -> str | None:
@@ -94,8 +108,18 @@ def _name_digest(name: str) -> str:
 
 
 class _Walk:
-    def __init__(self, opaque: Container[int], max_values: int, *, opens_sets: bool, with_generated: bool) -> None:
+    def __init__(
+        self,
+        opaque: Container[int],
+        max_values: int,
+        *,
+        opens_sets: bool,
+        with_generated: bool,
+        with_empty: bool = False,
+    ) -> None:
         self.has_met_generated = False
+        self.has_met_empty = False
+        self._with_empty = with_empty
         self.unopened: list[object] = []
         self._with_generated = with_generated
         self._opaque = opaque
@@ -127,7 +151,14 @@ class _Walk:
         layout = layout_of(value)
         if layout is not None:
             self.has_met_generated |= bool(layout.generated)
-            return _open_record(value, layout, () if self._with_generated else layout.generated)
+            ignored = frozenset() if self._with_generated else layout.generated
+            if layout.is_message and not self._with_empty:
+                from orbit_lite._values.messages.reads import stored_by_reads  # noqa: PLC0415  # it loads betterproto
+
+                empty = stored_by_reads(value)
+                self.has_met_empty |= bool(empty)
+                ignored |= empty
+            return _open_record(value, layout, ignored)
         cls = type(value)
         for base in _SEQUENCES:
             if issubclass(cls, base):

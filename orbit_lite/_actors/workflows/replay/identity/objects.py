@@ -11,7 +11,7 @@ from functools import lru_cache
 from types import MemberDescriptorType
 from typing import Any
 
-from orbit_lite._values.fields import fields_of, is_record
+from orbit_lite._values.fields import fields_of, is_message, is_record
 
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -29,6 +29,7 @@ class Layout:
         has_dict: whether instances have a `__dict__`.
         has_copy_method: whether the class defines `__copy__`.
         has_finalizer: whether the class defines `__del__`.
+        is_message: whether the class is a protobuf message.
     """
 
     defaults: dict[str, object]
@@ -37,6 +38,7 @@ class Layout:
     has_dict: bool
     has_copy_method: bool
     has_finalizer: bool
+    is_message: bool
 
     def attributes_of(self, record: object) -> dict[str, Any]:
         """Return all attributes that a record stores, declared or not."""
@@ -91,5 +93,11 @@ def _layout_of_class(cls: type) -> Layout | None:
         if type(member) is MemberDescriptorType and not name.startswith("__")
     }
     return Layout(
-        defaults, frozenset(generated), slots, "__dict__" in members, "__copy__" in members, "__del__" in members
+        defaults,
+        frozenset(generated),
+        slots,
+        "__dict__" in members,
+        "__copy__" in members,
+        "__del__" in members,
+        is_message(cls),
     )

@@ -1,0 +1,7 @@
+"""Lets protobuf messages be arguments, results and saved values of actors.
+
+A message's class alone decides its form: protobuf's bytes for a whole state (`states`), and protobuf's JSON in any
+other place (`protobuf_json`). `old_forms` reads what release 0.9.0 has saved instead.
+
+Only a program whose annotations name a message loads this package, and betterproto with it.
+"""

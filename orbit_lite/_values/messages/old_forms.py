@@ -1,0 +1,158 @@
+"""Reads the messages that release 0.9.0 has saved as plain dataclasses.
+
+A process of that release used protobuf's forms only if it had imported the client. So saved JSON has three forms:
+
+    protobuf's    {"holderName": "Ada", "body": {"gift": true}}
+    a dataclass   {"holder_name": "Ada", "body": {"fields": {"gift": {"bool_value": true, …}}}}
+    both          {"holder_name": "", "body": {"fields": {}, "gift": true}, "holderName": "Ada"}
+
+The third form is the first, read as a dataclass and saved again: a dataclass keeps the names that it does not know.
+
+Only a Struct or a Value can fit two forms with different meanings. The stamp decides, since the stamp of a dataclass
+also names the types of its fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from functools import cached_property, partial
+from typing import Any
+
+import betterproto.lib.google.protobuf as pb
+
+from orbit_lite._values.base import Load, Run, Trial, placed
+from orbit_lite._values.changes.stamps import BLANK, word_for
+from orbit_lite._values.changes.unknown import UNKNOWN
+from orbit_lite._values.messages.protobuf_json import fields_by_name, is_well_known, load_message
+from orbit_lite._values.notes import parts_of
+from orbit_lite._values.plain import Misfit
+from orbit_lite.codec._json.messages import origin_of
+from orbit_lite.codec.binary import encode
+from orbit_lite.codec.plan import is_sent, plan_of, raw_state
+from orbit_lite.errors import ConfigurationError, quote
+
+#: The word that a dataclass's stamp has if the dataclass can hold a Struct or a Value.
+_STRUCT = word_for("Struct.fields", "Value")
+_ADVICE = "The value stays saved; see 'Repair a doubtful message' in the guide on upgrades"
+
+#: Builds the reader of a message class as a dataclass. Also returns the words that its fields give to a stamp.
+BuildDataclass = Callable[[], tuple[Load, Set[str]]]
+
+
+class _TwoReadings(Misfit):
+    """Saved JSON has two meanings, and only an operator can choose."""
+
+
+class SavedForms:
+    """Reads the saved messages of one class, in whichever form they are."""
+
+    def __init__(self, cls: type, build_dataclass: BuildDataclass) -> None:
+        self._load_protobuf = partial(load_message, cls)
+        self._build_dataclass = build_dataclass
+
+    @cached_property
+    def _dataclass(self) -> tuple[Load, Set[str]]:
+        try:
+            return self._build_dataclass()
+        except ConfigurationError:  # so release 0.9.0 could not save the class as a dataclass
+            return self._load_protobuf, frozenset()
+
+    def _load_dataclass(self, value: Any, run: Run) -> Any:
+        message = self._dataclass[0](value, run)
+        encode(message)  # a dataclass took more, such as a time without a zone
+        return message
+
+    def load(self, value: Any, run: Run) -> Any:
+        """Return the message for saved JSON. Raises Misfit or SerializationError."""
+        words = (run.stamp or BLANK).split("-")
+        dataclass_words = self._dataclass[1]
+        if not dataclass_words.isdisjoint(words):
+            return self._load_dataclass(value, run)
+        has_struct = _STRUCT in dataclass_words
+        if run.has_protobuf_json or (has_struct and BLANK not in words):
+            return self._load_protobuf(value, run)
+        as_protobuf = Trial.of(self._load_protobuf, value, run)
+        if as_protobuf.error is None and not (has_struct and _has_key_of_struct(value)):
+            return as_protobuf.accept(run)
+        as_dataclass = Trial.of(self._load_dataclass, value, run)
+        if as_dataclass.error is not None:
+            return (as_dataclass if isinstance(as_dataclass.error, _TwoReadings) else as_protobuf).accept(run)
+        if as_protobuf.error is not None:
+            return as_dataclass.accept(run)
+        if encode(as_protobuf.made) != encode(as_dataclass.made):
+            problem = "has a Struct with a key `fields`, or a Struct that release 0.9.0 saved, and no stamp says which"
+            raise _TwoReadings(f"{problem}. {_ADVICE}")
+        return as_protobuf.accept(run)
+
+
+def _has_key_of_struct(value: Any) -> bool:
+    """Return whether JSON has a key that a Struct or a Value always has as a dataclass."""
+    return any(path[-1:] in (("fields",), ("null_value",)) for path, _ in parts_of(value))
+
+
+def with_both_spellings(cls: Any, load_dataclass: Load) -> Load:
+    """Wrap the reader of a message as a dataclass, so that it also takes the members that are protobuf's JSON."""
+
+    def load(value: Any, run: Run) -> Any:
+        own, protobuf = _split(cls, value) if isinstance(value, dict) else ({}, {})
+        if not own:
+            return load_message(cls, value, run)
+        has_generated = run.has_generated
+        message = load_dataclass(own, run)
+        run.has_generated = has_generated  # a message's defaults are constant
+        raw_state(message).pop(UNKNOWN, None)  # `run` has them
+        if protobuf:
+            _merge(message, load_message(cls, protobuf, run))
+        return message
+
+    return load
+
+
+def _split(cls: Any, value: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the members of a JSON object that a dataclass wrote, and the members that are protobuf's JSON."""
+    names = {field.name for field in plan_of(cls).fields}
+    if not is_well_known(cls):
+        names = value.keys() - (fields_by_name(cls).keys() - names)
+    elif not names <= value.keys() or (origin_of(cls) is pb.Struct and not _has_saved_values(value["fields"])):
+        return {}, value
+    elif origin_of(cls) is pb.Any and "@type" in value and value["value"] and not value["type_url"]:
+        names.remove("value")  # it is a field of the packed message
+    own = {name: item for name, item in value.items() if name in names}
+    return own, {name: item for name, item in value.items() if name not in names}
+
+
+def _has_saved_values(fields: Any) -> bool:
+    """Return whether a Struct's member `fields` is a map of Values that were saved as dataclasses."""
+    kinds = {field.name for field in plan_of(pb.Value).fields}
+    if not isinstance(fields, dict) or not all(
+        isinstance(item, dict) and item.keys() >= kinds for item in fields.values()
+    ):
+        return False
+    if any(item.keys() > kinds for item in fields.values()):
+        raise _TwoReadings(f"is a Struct whose key `fields` release 0.9.0 has misread. {_ADVICE}")
+    return True
+
+
+def _merge(message: Any, earlier: Any) -> None:
+    """Copy the fields that release 0.9.0 has overlooked into the message that it has saved."""
+    plan = plan_of(type(message))
+    if origin_of(plan.cls) is pb.Struct:
+        for key, value in earlier.fields.items():
+            if message.fields.setdefault(key, value) != value:
+                raise _conflict(key, value, message.fields[key])
+        return
+    blank, _ = plan.new()
+    for field in plan.fields:
+        value = raw_state(earlier).get(field.name)
+        if not is_sent(field, value):
+            continue
+        name = (field.oneof and message._group_current[field.oneof]) or field.name
+        later = getattr(message, name, None)
+        if later != getattr(blank, name, None) and (name != field.name or later != value):
+            raise _conflict(field.oneof or name, value, later)
+        setattr(message, field.name, value)
+
+
+def _conflict(name: str, earlier: object, later: object) -> Misfit:
+    values = f"{quote(repr(earlier), 110)}, which release 0.9.0 overlooked, and {quote(repr(later), 110)}"
+    return placed(_TwoReadings(f"has two values: {values}. {_ADVICE}"), f".{name}")

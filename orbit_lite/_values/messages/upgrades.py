@@ -1,0 +1,77 @@
+"""Shows a saved message to an upgrade function as a dataclass would be shown, whichever form the message has."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from betterproto.casing import safe_snake_case
+
+from orbit_lite._values.messages.protobuf_json import fields_by_name, is_well_known, map_items
+from orbit_lite.codec.plan import FieldPlan, Label
+from orbit_lite.codec.scalars import SCALARS
+
+
+class Fields(dict[str, Any]):
+    """The saved fields of a message by their Python names. A field that protobuf has left out reads as its default."""
+
+    cls: type
+
+    def __missing__(self, name: str) -> Any:
+        field = fields_by_name(self.cls)[name]
+        if field.label in (Label.REPEATED, Label.MAP):
+            return self.setdefault(name, [] if field.label is Label.REPEATED else {})
+        if field.label is not Label.IMPLICIT or field.kind not in SCALARS:
+            return None
+        return "" if field.kind == "bytes" else SCALARS[field.kind].default
+
+    def pop(self, name: str, /, *default: Any) -> Any:
+        return super().pop(name, *(default or [self[name]]))
+
+
+class DecodedFields(Fields):
+    """The fields of a message that was saved as bytes, which keep no earlier names.
+
+    `fields["new"] = fields.pop("old", "")` would overwrite the value of a renamed field. So asking for a name that the
+    class lacks is an error, even with a default.
+    """
+
+    def __missing__(self, name: str) -> Any:
+        if name not in fields_by_name(self.cls):
+            raise LookupError(f"a message's bytes have only the names of today's class: ask `if {name!r} in fields`")
+        return super().__missing__(name)
+
+    def get(self, name: str, /, *default: Any) -> Any:
+        return super().get(name, *(*default, self[name])[:1])
+
+    def pop(self, name: str, /, *default: Any) -> Any:
+        return super().pop(name, self.get(name, *default))
+
+
+def fields_for_upgrades(cls: Any, value: Any, kind: type[Fields] = Fields) -> Any:
+    """Return a message's JSON with Python's names for fields, and with numbers for long integers and enums."""
+    if not isinstance(value, dict) or is_well_known(cls):
+        return value
+    fields = kind()
+    fields.cls = cls
+    for saved_name, item in value.items():
+        field = fields_by_name(cls).get(saved_name)
+        name = safe_snake_case(saved_name) if field is None else field.name
+        if saved_name == cls.__name__ or dict.get(fields, name):  # a union's tag, or a field that has two values
+            fields[saved_name] = item
+        else:
+            fields[name] = item if field is None else map_items(field, item, partial(_plain_item, field, kind))
+    return fields
+
+
+def _plain_item(field: FieldPlan, kind: type[Fields], item: Any) -> Any:
+    cls: Any = field.cls
+    if field.kind == "message":
+        return fields_for_upgrades(cls, item, kind)
+    with suppress(ValueError):  # the field had another type, which the upgrade may be about to convert
+        if isinstance(item, str) and field.kind == "enum":
+            return int(cls.from_string(item))
+        if isinstance(item, str) and (field.wrapped or field.kind).endswith("64"):
+            return int(item)
+    return item
