@@ -145,6 +145,8 @@ def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
         language, name, code = part.groups()
         if any(mark in code and find_spec(library) is None for mark, library in NEEDS.items()):
             continue
+        for library in re.findall(r"^(?:from|import) (django|grpc_health|httpx2|starlette)\b", code, re.MULTILINE):
+            pytest.importorskip(library)  # the rest of the page builds on this block
         if language in ("sh", "console"):
             for command, shown in commands(code, with_output=language == "console"):
                 reader.run(place, command, shown, name)
