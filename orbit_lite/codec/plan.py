@@ -82,6 +82,9 @@ class Label(enum.Enum):
     MAP = "map"
 
 
+_IMPLICIT, _REPEATED, _MAP = Label.IMPLICIT, Label.REPEATED, Label.MAP  # Python 3.11 is slow to find them in the enum
+
+
 @dataclass(frozen=True)
 class DescribedField(betterproto.FieldMetadata):
     """betterproto's metadata of a field, extended by the .proto options that betterproto leaves out."""
@@ -174,7 +177,8 @@ class MessagePlan:
         """
         message = object.__new__(self.cls)
         state = raw_state(message)
-        state |= self.blank
+        if not self.lean:
+            state |= self.blank
         if self.oneofs or not self.lean:
             state["_group_current"] = dict.fromkeys(self.oneofs)
         return message, state
@@ -219,11 +223,11 @@ def is_sent(field: FieldPlan, value: Any) -> bool:
     if value is UNSET or value is None:
         return False
     label = field.label
-    if label is not Label.IMPLICIT and label is not Label.REPEATED and label is not Label.MAP:
+    if label is not _IMPLICIT and label is not _REPEATED and label is not _MAP:
         return True
-    if label is Label.IMPLICIT and field.kind == "message":
+    if label is _IMPLICIT and field.kind == "message":
         return field.cls not in type(value).__mro__ or value._serialized_on_wire or has_content(value)
-    if label is Label.IMPLICIT and field.kind not in SCALARS:
+    if label is _IMPLICIT and field.kind not in SCALARS:
         return value is not READ_TIMESTAMP and value is not READ_DURATION
     try:
         return not _is_empty(field, value)
@@ -236,10 +240,10 @@ def _is_empty(field: FieldPlan, value: Any) -> bool:
 
     A list or map is empty if it has no items. A scalar is empty if it encodes to the same bytes as its default.
     """
-    if field.label is Label.REPEATED:
+    if field.label is _REPEATED:
         return not (value if type(value) is list else list_to_send(value))
-    if field.label is Label.MAP:
-        return not any(True for _ in entries_to_send(value))
+    if field.label is _MAP:
+        return not (value if type(value) is dict else any(True for _ in entries_to_send(value)))
     scalar = SCALARS[field.kind]
     if type(value) is type(scalar.default) and scalar.layout is None:
         return not value

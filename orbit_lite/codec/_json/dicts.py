@@ -7,20 +7,20 @@ in any casing, and keep the type of a map's keys. They also read the dicts that 
 from __future__ import annotations
 
 import dataclasses
-import functools
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 from betterproto.casing import camel_case, safe_snake_case, snake_case
 
 from orbit_lite.codec._given import entries_to_send, is_numpy, list_to_keep, list_to_send
 from orbit_lite.codec._json import values as leaves
-from orbit_lite.codec._json.messages import MAX_DEPTH, JsonError, Reader, Writer, known_class, origin_of, takes_null
+from orbit_lite.codec._json.messages import MAX_DEPTH, JsonError, Reader, Writer, known_class, located
+from orbit_lite.codec._json.tables import Column, Convert, Table, table_of
 from orbit_lite.codec.plan import FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
-from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import with_nanosecond
 
 Casing = Callable[[str], str]
@@ -28,25 +28,14 @@ Casing = Callable[[str], str]
 #: Messages that stand for plain dicts, lists and values.
 _PLAIN = (pb.Struct, pb.Value, pb.ListValue)
 
+#: For fields and values of these classes, `from_dict` has the rules of canonical JSON.
+_STRICT = (str, int)
+
 #: Finds the seventh to ninth digit of a time's fraction.
 _BELOW_MICROSECOND = re.compile(r":\d\d[.,]\d{6}(\d{1,3})", re.ASCII)
 
-
-class _Column(NamedTuple):
-    """How to write one field of a message into a dict.
-
-    Attributes:
-        key: the field's key in the dict.
-        is_single: whether the field is neither a list nor a map.
-        usual: the class of the field's usual values, which take a fast path. None if the field has no fast path.
-        show: converts a usual value that is no message. None if the value needs no conversion.
-    """
-
-    key: str
-    field: FieldPlan
-    is_single: bool
-    usual: Any
-    show: Callable[[Any], Any] | None
+#: For each field's name: its key in a dict, its column, and the function that converts its usual values, if any.
+_Layout = Mapping[str, tuple[str, Column, Convert | None]]
 
 
 class DictWriter:
@@ -60,10 +49,11 @@ class DictWriter:
 
     def __init__(self, cls: type, casing: Casing, *, defaults: bool, python: bool) -> None:
         self._plain = _plain_types(cls)
+        self._as_json = {*self._plain, *(() if python else (pb.Any, pb.FieldMask))}
         self._casing = casing
         self._defaults = defaults
         self._python = python
-        self._columns: dict[type, dict[str, _Column]] = {}
+        self._layouts: dict[type, _Layout] = {}
 
     def write(self, message: Any, around: tuple[type, ...] = ()) -> dict[str, Any]:
         """Return the message as a dict.
@@ -73,36 +63,26 @@ class DictWriter:
                 their defaults: a message type that contains itself would otherwise be expanded without end.
         """
         cls = type(message)
-        columns = self._columns.get(cls) or self._columns_of(cls)
+        layout = self._layouts.get(cls) or self._layout_of(cls)
         if self._defaults:
-            return self._write_with_defaults(message, columns, (*around, cls))
+            return self._write_with_defaults(message, layout, (*around, cls))
         state = raw_state(message)
         written: dict[str, Any] = {}
-        for name in columns:
+        for name in layout:
             if name not in state:
                 continue
             value = state[name]
-            key, field, is_single, usual, show = columns[name]
-            if field.oneof is not None and not _is_chosen(field, state):
-                continue
-            if is_single and type(value) is usual:
-                if field.kind == "message":
-                    if value._serialized_on_wire:
-                        written[key] = self.write(value)
-                        continue
-                elif value:
-                    written[key] = value if show is None else show(value)
-                    continue
-            if is_sent(field, value):
-                written[key] = self._write_field(columns[name], value, ())
+            key, column, show = layout[name]
+            if column.is_simple and type(value) is column.usual and value:
+                written[key] = value if show is None else show(value)
+            elif (column.field.oneof is None or _is_chosen(column.field, state)) and is_sent(column.field, value):
+                written[key] = self._write_field(column, show, value, ())
         return written
 
-    def _write_with_defaults(
-        self, message: Any, columns: Mapping[str, _Column], around: tuple[type, ...]
-    ) -> dict[str, Any]:
+    def _write_with_defaults(self, message: Any, layout: _Layout, around: tuple[type, ...]) -> dict[str, Any]:
         state = field_states(message)
         written = {}
-        for name, column in columns.items():
+        for name, (key, column, show) in layout.items():
             field = column.field
             value = state[name]
             if field.oneof is not None and (value is None or not _is_chosen(field, state)):
@@ -113,96 +93,75 @@ class DictWriter:
             if value is None and not column.is_single:
                 value = ()
             if value is not None:
-                written[column.key] = self._write_field(column, value, around)
-            elif not takes_null(field):  # for a Value or NullValue, None would be read back as a set null
-                written[column.key] = None
+                written[key] = self._write_field(column, show, value, around)
+            elif not column.takes_null:  # for a Value or NullValue, None would be read back as a set null
+                written[key] = None
         return written
 
-    def _write_field(self, column: _Column, value: Any, around: tuple[type, ...]) -> Any:
+    def _write_field(self, column: Column, show: Convert | None, value: Any, around: tuple[type, ...]) -> Any:
         if column.is_single:
-            return self._write_single(column, value, around)
+            return self._write_single(column, show, value, around)
         if column.field.key is not None:
-            return {
-                _python_scalar(key): self._write_single(column, item, around) for key, item in entries_to_send(value)
-            }
+            entries = entries_to_send(value)
+            return {_python_scalar(key): self._write_single(column, show, item, around) for key, item in entries}
         items = value if type(value) is list else list_to_send(value)
-        if column.field.kind == "message" or not set(map(type, items)) <= {column.usual}:
-            return [self._write_single(column, item, around) for item in items]
-        return list(items if column.show is None else map(column.show, items))
+        if column.is_message or not set(map(type, items)) <= {column.usual}:
+            return [self._write_single(column, show, item, around) for item in items]
+        return list(items if show is None else map(show, items))
 
-    def _write_single(self, column: _Column, value: Any, around: tuple[type, ...]) -> Any:
-        field = column.field
+    def _write_single(self, column: Column, show: Convert | None, value: Any, around: tuple[type, ...]) -> Any:
         if type(value) is column.usual:
-            if field.kind == "message":
-                return self.write(value, around)
-            return value if column.show is None else column.show(value)
-        if field.kind != "message":
-            return value if self._python else self._write_json(field, _python_scalar(value))
-        origin = origin_of(field.cls)
-        if origin in self._plain or (origin in (pb.Any, pb.FieldMask) and not self._python):
+            return value if show is None else show(value)
+        if not column.is_message:
+            return value if self._python else _write_json(column, _python_scalar(value))
+        origin = column.origin
+        if origin in self._as_json:
             try:
-                return self._write_json(field, value)
+                return _write_json(column, value)
             except JsonError:  # an Any of an unknown type is shown as its two fields
                 if origin in self._plain:
                     raise
         return self.write(value, around)
 
-    def _write_json(self, field: FieldPlan, value: Any) -> Any:
-        if isinstance(value, datetime) and value.tzinfo is None:  # as betterproto does
-            value = value.replace(tzinfo=UTC)
-        if field.cls is pb.Struct and not all(isinstance(item, pb.Value) for item in value.fields.values()):
-            return value.to_dict()  # betterproto's `Struct.from_dict` keeps plain values
-        return _WRITER.single(field, value, field.name, MAX_DEPTH)
-
-    def _columns_of(self, cls: Any) -> dict[str, _Column]:
-        """Return how to write each field of a class (its `_Column`), by field name, in the dataclass's order."""
-        plan = plan_of(cls)  # raises for a class that is no message
-        if "_orbit_columns" not in vars(cls):
-            cls._orbit_columns = {}
-        columns = cls._orbit_columns.get((self._casing, self._python))
-        if columns is None:
-            fields = {field.name: field for field in plan.fields}
-            reader = Reader()
-            columns = {one.name: self._column(cls, fields[one.name], reader) for one in dataclasses.fields(cls)}
+    def _layout_of(self, cls: Any) -> _Layout:
+        """Return how to write each field of a class, in the dataclass's order."""
+        table = table_of(cls)  # raises for a class that is no message
+        layout: _Layout | None = table.layouts.get((self._casing, self._python))
+        if layout is None:
+            layout = {field.name: self._entry(table, table.columns[field.name]) for field in dataclasses.fields(cls)}
             if self._casing in (camel_case, snake_case):  # a program may make a new function for each call
-                cls._orbit_columns[self._casing, self._python] = columns
-        self._columns[cls] = columns
-        return columns  # type: ignore[no-any-return]
+                table.layouts[self._casing, self._python] = layout
+        self._layouts[cls] = layout
+        return layout
 
-    def _column(self, cls: Any, field: FieldPlan, reader: Reader) -> _Column:
-        key = field.json_name
+    def _entry(self, table: Table, column: Column) -> tuple[str, Column, Convert | None]:
+        key = column.key
         if self._casing is not camel_case or self._python:
-            cased = self._casing(field.name).rstrip("_")
-            key = cased if _field_named(reader, cls, cased) in (field, None) else key
-        usual, show = _short_way(field)
-        is_single = field.label not in (Label.REPEATED, Label.MAP)
-        return _Column(key, field, is_single, usual, None if self._python else show)
+            cased = self._casing(column.name).rstrip("_")
+            key = cased if _column_named(table, cased) in (column, None) else key
+        if column.field.kind == "lax_string" and not self._python:
+            return key, column, lambda text: text if text.isascii() else _write_json(column, text)
+        return key, column, None if self._python else column.show
 
 
-_WRITER = Writer(False, known_class)
+_READER = Reader()
+_WRITER = Writer(False, known_class, checks=False)
 
 
-def _short_way(field: FieldPlan) -> tuple[type | None, Callable[[Any], Any] | None]:
-    """Return the pair (class, function) with which a field's values are quickly converted to JSON.
-
-    A value of exactly that class is passed to the function, and other values take the general, slower path. The class
-    is None if the field has no fast path. The function is None if the values need no conversion.
-    """
-    if origin_of(field.cls) in (*_PLAIN, pb.Any, pb.FieldMask, pb.NullValue):
-        return None, None
-    if field.kind == "message":
-        return field.cls, None
-    if field.kind == "enum":
-        proto_names = getattr(field.cls, "_proto_names", {})
-        return field.cls, lambda member: proto_names.get(member.name, member.name) or int(member)
-    if field.kind == "lax_string":
-        return str, lambda text: text if text.isascii() else _WRITER.single(field, text, field.name, MAX_DEPTH)
-    if field.kind not in SCALARS:
-        return None, None
-    usual = type(SCALARS[field.kind].default)
-    if field.kind in leaves.WIDE:
-        return usual, str
-    return usual, functools.partial(leaves.show_scalar, field.kind) if usual in (float, bytes) else None
+def _write_json(column: Column, value: Any) -> Any:
+    """Convert one value of a field as canonical JSON does, but without the encoder's checks. Raises JsonError."""
+    if isinstance(value, datetime) and value.tzinfo is None:  # as betterproto does
+        value = value.replace(tzinfo=UTC)
+    if column.cls is pb.Struct and not all(isinstance(item, pb.Value) for item in value.fields.values()):
+        return value.to_dict()  # betterproto's `Struct.from_dict` keeps plain values
+    if column.cls is not None and column.origin is not pb.NullValue:
+        value = converted(value, column.cls) if column.is_message else column.cls.try_value(value)
+    try:
+        if column.is_message:
+            return _WRITER.message(column.cls, value, MAX_DEPTH - 1)
+        return value if column.show is None else column.show(value)
+    except ValueError as error:
+        raise located(column.name, error) from error.__cause__
 
 
 def _is_chosen(member: FieldPlan, state: Mapping[str, Any]) -> bool:
@@ -222,27 +181,28 @@ def _plain_types(cls: type) -> tuple[type, ...]:
     return _PLAIN if hasattr(cls, "_full_name") else ()
 
 
-def _field_named(reader: Reader, cls: type[Any], key: str) -> FieldPlan | None:
-    names = reader.names_of(cls)
-    return names.get(key) or names.get(safe_snake_case(key).removesuffix("_"))
+def _column_named(table: Table, key: str) -> Column | None:
+    return table.by_key.get(key) or table.by_key.get(safe_snake_case(key).removesuffix("_"))
 
 
 def _python_scalar(value: Any) -> Any:
-    return value.item() if is_numpy(value, "number") or is_numpy(value, "bool_") else value
+    return value.item() if type(value) is not str and (is_numpy(value, "number") or is_numpy(value, "bool_")) else value
 
 
 def write_plain(message: Any) -> Any:
     """Return the dict, list or value that a Struct, ListValue or Value stands for. Raises ValueError."""
     try:
-        return _WRITER.message(message, "$", MAX_DEPTH)
-    except JsonError as error:
-        raise ValueError(error.message) from None
+        return _WRITER.message(type(message), message, MAX_DEPTH)
+    except ValueError as error:
+        raise ValueError(located("$", error).message) from None
 
 
 def read_plain(cls: type[Any], value: Any) -> Any:
     """Return the Struct, ListValue or Value for a dict, list or value. Raises ValueError."""
+    with suppress(JsonError):  # most values have JSON's own classes, and need no converted copy
+        return _READER.read(cls, value)
     try:
-        return Reader().read(cls, _as_json(value, MAX_DEPTH))
+        return _READER.read(cls, _as_json(value, MAX_DEPTH))
     except JsonError as error:
         raise ValueError(error.message) from None
 
@@ -279,7 +239,6 @@ class DictReader:
     def __init__(self, cls: type, *, python: bool) -> None:
         self._plain = _plain_types(cls)
         self._python = python
-        self._reader = Reader()
 
     def read(self, cls: type[Any], given: Mapping[str, Any], state: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """Convert the dict `given` to the field values of a message of class `cls`. Return them by field name.
@@ -292,47 +251,49 @@ class DictReader:
         """
         if not hasattr(given, "items"):
             raise leaves.unexpected("a dict", given)
+        table = table_of(cls)
         values = {}
         for key, value in given.items():
-            field = _field_named(self._reader, cls, key)
-            if field is None or (value is None and not takes_null(field)):
+            column = table.by_key.get(key) or _column_named(table, key)
+            if column is None or (value is None and not column.takes_null):
                 continue
-            before = state[field.name] if state and field.kind == "message" else None
+            before = state.get(column.name) if state and column.is_message else None
+            read = self._read_single if column.is_single else self._read_several
             try:
-                values[field.name] = self._read_field(field, value, before if is_sent(field, before) else None)
-            except (JsonError, ValueError) as error:
-                raise ValueError(f"{cls.__name__}.{field.name}: {getattr(error, 'problem', error)}") from None
+                values[column.name] = read(column, value, before if state and is_sent(column.field, before) else None)
+            except ValueError as error:
+                raise ValueError(f"{cls.__name__}.{column.name}: {located('', error).problem}") from None
         return values
 
     def merge(self, message: Any, given: Mapping[str, Any]) -> Any:
         """Set a message's fields from a dict, and return the message. Raises ValueError."""
-        for name, value in self.read(type(message), given, field_states(message)).items():
+        for name, value in self.read(type(message), given, raw_state(message)).items():
             setattr(message, name, value)
         message._serialized_on_wire = True
         return message
 
-    def _read_field(self, field: FieldPlan, value: Any, before: Any) -> Any:
-        if field.label is Label.REPEATED:
+    def _read_several(self, column: Column, value: Any, before: Any) -> Any:
+        if column.field.key is None:
             if isinstance(value, str | bytes | Mapping) or not hasattr(value, "__iter__"):
                 raise leaves.unexpected("a list", value)
-            items = [self._read_single(field, item) for item in list_to_keep(value)]
+            items = [self._read_single(column, item) for item in list_to_keep(value)]
             return items if before is None else [*list_to_send(before), *items]
-        if field.label is Label.MAP:
-            if not isinstance(value, Mapping):
-                raise leaves.unexpected("a dict", value)
-            keys = (leaves.read_key(field.key or "", leaves.show_key(key)) for key in value)
-            items = [self._read_single(field, item) for item in value.values()]
-            return (before or {}) | dict(zip(keys, items, strict=True))
-        return self._read_single(field, value, before)
+        if not isinstance(value, Mapping):
+            raise leaves.unexpected("a dict", value)
+        keys = (leaves.read_key(column.field.key, leaves.show_key(key)) for key in value)
+        items = [self._read_single(column, item) for item in value.values()]
+        return (before or {}) | dict(zip(keys, items, strict=True))
 
-    def _read_single(self, field: FieldPlan, value: Any, before: Any = None) -> Any:
-        cls: Any = field.cls
-        if field.kind == "message":
-            origin = origin_of(cls)
-            if origin in self._plain:
+    def _read_single(self, column: Column, value: Any, before: Any = None) -> Any:
+        field = column.field
+        if column.is_message:
+            cls = column.cls
+            if column.origin in self._plain:
                 value = _as_json(value, MAX_DEPTH)
-            elif isinstance(value, Mapping) and not (origin is pb.Any and "@type" in value):
+            elif isinstance(value, (dict, Mapping)) and not (column.origin is pb.Any and "@type" in value):
                 return self.merge(plan_of(cls).new()[0] if before is None else converted(before, cls), value)
+        elif not self._python and column.read and column.usual in _STRICT and type(value) in _STRICT:
+            return column.read(value)
         elif self._python or isinstance(value, datetime | timedelta):
             return value
         elif isinstance(value, bytes):  # betterproto leaves bytes as they are in maps and wrappers
@@ -343,4 +304,4 @@ class DictReader:
             return _read_time(value)
         elif (field.wrapped or field.kind) in ("float", "double") and isinstance(value, float):
             return value  # JSON would want NaN as text
-        return self._reader.single(field, _python_scalar(value), field.name, MAX_DEPTH)
+        return _READER.single(column, _python_scalar(value), MAX_DEPTH)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import difflib
+import math
 import re
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
 from typing import Any, TypeAlias
 
 import betterproto
@@ -14,12 +14,14 @@ import betterproto.lib.google.protobuf as pb
 from orbit_lite.codec._given import list_to_send
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.extensions import known_extensions, read_extensions
+from orbit_lite.codec._json.tables import BARE, WELL_KNOWN, WRAPPERS, Column, Table, origin_of, table_of
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import CodecLimits, DecodeError, DescriptorError
-from orbit_lite.codec.plan import CLASSES, UNSET, FieldPlan, Label, converted, field_states, is_sent, json_name, plan_of
+from orbit_lite.codec.plan import CLASSES, UNSET, WRITE_ERRORS, FieldPlan, converted, is_sent, raw_state
 from orbit_lite.codec.scalars import SCALARS
-from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
 from orbit_lite.errors import SerializationError, quote
+
+__all__ = ["WELL_KNOWN", "WRAPPERS", "Json", "JsonError", "Reader", "Types", "Writer", "known_class", "origin_of"]
 
 Json: TypeAlias = Any  # dict[str, Json] | list[Json] | str | int | float | bool | None
 
@@ -30,37 +32,14 @@ Types = Callable[[str], type[betterproto.Message]]
 #: The most levels of nested messages, including the outermost, as in google.protobuf's JSON.
 MAX_DEPTH = 100
 
-#: Full name → class. These are always betterproto's own classes, which `orbit_lite.codec.json` knows.
-WELL_KNOWN: dict[str, type[betterproto.Message]] = {
-    f"google.protobuf.{cls.__name__}": cls
-    for cls in (
-        pb.Any,
-        pb.BoolValue,
-        pb.BytesValue,
-        pb.DoubleValue,
-        pb.Duration,
-        pb.Empty,
-        pb.FieldMask,
-        pb.FloatValue,
-        pb.Int32Value,
-        pb.Int64Value,
-        pb.ListValue,
-        pb.StringValue,
-        pb.Struct,
-        pb.Timestamp,
-        pb.UInt32Value,
-        pb.UInt64Value,
-        pb.Value,
-    )
-}
-
-#: Messages that JSON shows as their single value, and the kind of that value.
-WRAPPERS = {cls: kind for cls in WELL_KNOWN.values() if (kind := cls.__name__.removesuffix("Value").lower()) in SCALARS}
-#: All messages that JSON shows as their only field.
-BARE: tuple[type[Any], ...] = (*WRAPPERS, pb.ListValue, pb.Struct)
-_ORIGINS: dict[str, type[Any]] = {**WELL_KNOWN, "google.protobuf.NullValue": pb.NullValue}
 #: The limits for decoding. MAX_DEPTH levels in JSON can be twice as many in bytes, where a map entry is a message too.
 LIMITS = CodecLimits(max_depth=2 * MAX_DEPTH)
+
+#: The member of a Value that holds each class of JSON.
+_MEMBERS: dict[type, str] = {type(None): "null_value", bool: "bool_value", int: "number_value", float: "number_value"}
+_MEMBERS |= {str: "string_value", dict: "struct_value", list: "list_value"}
+#: The `_group_current` of a Value for each member. Messages of our classes share these dicts, and never change them.
+_CHOICES = {name: {"kind": name} for name in _MEMBERS.values()}
 
 
 class JsonError(SerializationError):
@@ -86,23 +65,15 @@ def known_class(full_name: str) -> type[betterproto.Message]:
     return WELL_KNOWN.get(full_name) or CLASSES[full_name]
 
 
-def origin_of(cls: Any) -> Any:
-    """If `cls` implements one of protobuf's well-known types, return betterproto's own class for that type.
-
-    Return any other class unchanged.
-    """
-    return _ORIGINS.get(getattr(cls, "_full_name", ""), cls)
-
-
-def class_of_url(url: str, types: Types, path: str) -> type[Any]:
-    """Return the class of the message in an Any with this type URL. Raises JsonError."""
+def class_of_url(url: str, types: Types, path: str, error: Callable[[str, str], Exception] = JsonError) -> type[Any]:
+    """Return the class of the message in an Any with this type URL. Raises `error(path, problem)`."""
     _, slash, name = url.rpartition("/")
     if not slash or not name:
-        raise JsonError(path, f'"{quote(url, 50)}" is not a type URL such as type.googleapis.com/package.Message')
+        raise error(path, f'"{quote(url, 50)}" is not a type URL such as type.googleapis.com/package.Message')
     try:
         return types(name)
     except (DescriptorError, LookupError):
-        raise JsonError(path, f'no message "{quote(name, 80)}" is known here') from None
+        raise error(path, f'no message "{quote(name, 80)}" is known here') from None
 
 
 def name_of(cls: Any) -> str:
@@ -152,11 +123,34 @@ def too_deep(path: str) -> JsonError:
     return JsonError(path[:200], f"nested deeper than {MAX_DEPTH} messages")
 
 
+class _Misfit(ValueError):
+    """A problem on its way up to the outermost message. Each level puts its own step in front of `path`."""
+
+    path = ""
+
+
+class _TooDeep(_Misfit):
+    """A message lies below MAX_DEPTH."""
+
+
+def _at(step: str, error: ValueError | str) -> _Misfit:
+    """Return the error with one more step at the front of its path."""
+    misfit = error if isinstance(error, _Misfit) else _Misfit(str(error))
+    misfit.path = step + misfit.path
+    return misfit
+
+
+def located(root: str, error: ValueError) -> JsonError:
+    """Return the JsonError for a ValueError of a reader's or writer's method. `root` starts its path."""
+    path = _at(root, error).path
+    return too_deep(path) if isinstance(error, _TooDeep) else JsonError(path, str(error))
+
+
 class Reader:
     """Builds messages from JSON values.
 
-    The methods take `path`, the place in the JSON for errors, and `depth`, the number of message levels that are still
-    allowed, including the current level.
+    The inner methods take `depth`, the number of message levels that are still allowed, including the current level.
+    They raise ValueError, which `located` turns into a JsonError.
 
     Args:
         types: returns the class for the full name of a message in an Any.
@@ -168,173 +162,164 @@ class Reader:
         self._types = types
         self._ignore_unknown = ignore_unknown
         self._complete = complete
-        self._names: dict[type[Any], dict[str, FieldPlan]] = {}
-        self._special: dict[type[Any], Callable[[Any, Json, str, int], dict[str, Any]]] = {
-            pb.Any: self._any,
-            pb.Duration: lambda _cls, value, *_: _pair(leaves.read_duration(value)),
-            pb.FieldMask: lambda _cls, value, *_: {"paths": leaves.mask_paths(value)},
-            pb.Timestamp: lambda _cls, value, *_: _pair(leaves.read_timestamp(value)),
-            pb.Value: self._value,
-            **dict.fromkeys(BARE, self._bare),
-        }
 
     def read(self, cls: type[Any], value: Json) -> Any:
         try:
-            return self.message(cls, value, "$", MAX_DEPTH)
+            return self.message(cls, value, MAX_DEPTH)
+        except ValueError as error:
+            raise located("$", error) from None
         except RecursionError as error:
             raise JsonError("$", "nested too deeply for what is left of the stack") from error
 
-    def message(self, cls: type[Any], value: Json, path: str, depth: int) -> Any:
+    def message(self, cls: type[Any], value: Json, depth: int) -> Any:
         if depth <= 0:
-            raise too_deep(path)
-        message, state = plan_of(cls).new()
-        if special := self._special.get(origin_of(cls)):
-            try:
-                fields = special(cls, value, path, depth)
-            except ValueError as error:
-                raise JsonError(path, str(error)) from None
-            state |= fields
-            if origin_of(cls) is pb.Value:
-                [state["_group_current"]["kind"]] = fields
+            raise _TooDeep
+        table = table_of(cls)
+        if table.special is pb.Value:
+            return self._value(table, value, depth)
+        message, state = table.plan.new()
+        if table.special is not None:
+            state |= self._special(table, value, depth)
         elif isinstance(value, dict):
-            self._fields(cls, state, value, path, depth)
+            self._fields(table, state, value, depth)
         else:
-            raise JsonError(path, str(leaves.unexpected(f"an object ({name_of(cls)})", value)))
+            raise leaves.unexpected(f"an object ({name_of(cls)})", value)
         return message
 
-    def _fields(self, cls: type[Any], state: dict[str, Any], value: dict[Any, Json], path: str, depth: int) -> None:
-        given: dict[str, str] = {}  # field or oneof → the name in JSON that set it
-        known = self.names_of(cls)
+    def _fields(self, table: Table, state: dict[str, Any], value: dict[Any, Json], depth: int) -> None:
+        given: dict[Column | str, str] = {}  # field or oneof → the name in JSON that set it
         for name, item in value.items():
-            field = known.get(name)
-            place = f"{path}.{shown(name) if field is None else name}"
-            if field is None:
-                extension = known_extensions(cls).get(name) if str(name).startswith("[") else None
-                if extension is None and not self._ignore_unknown:
-                    raise JsonError(place, no_such_field(name_of(cls), name, known))
-                if extension is not None and (item is not None or takes_null(extension.field)):
-                    encoded = extension.encode(self._field(extension.field, item, place, depth))
-                    state["_unknown_fields"] = state.get("_unknown_fields", b"") + encoded
-                continue
-            if (other := given.setdefault(field.name, name)) != name:
-                raise JsonError(place, f"the same field is given as {shown(other)} too")
-            if item is None and not takes_null(field):
-                continue
-            if (read := self._field(field, item, place, depth)) is UNSET:
-                continue
-            if field.oneof is not None:
-                # The prefix keeps oneofs apart from fields: in Python, unlike in .proto, names may be equal.
-                if (other := given.setdefault(f"oneof {field.oneof}", name)) != name:
-                    raise JsonError(place, f"{shown(other)} is given too, and only one of {field.oneof} may be")
-                state["_group_current"][field.oneof] = field.name
-            state[field.name] = read
-        for field in plan_of(cls).fields if self._complete else ():
-            if field.required and not is_sent(field, state.get(field.name)):
-                raise JsonError(f"{path}.{field.json_name}", "the field is required, and is not given")
+            column = table.by_key.get(name)
+            try:
+                if column is None:
+                    self._extension(table, state, name, item, depth)
+                    continue
+                if column in given:
+                    raise ValueError(f"the same field is given as {shown(given[column])} too")
+                given[column] = name
+                if item is None and not column.takes_null:
+                    continue
+                if column.is_simple and column.read is not None:
+                    state[column.name] = column.read(item)
+                    continue
+                if column.is_single and column.is_message:
+                    read = self.message(column.cls, item, depth - 1)
+                elif (read := self._field(column, item, depth)) is UNSET:
+                    continue
+                if (oneof := column.field.oneof) is not None:
+                    if given.setdefault(oneof, name) != name:
+                        raise ValueError(f"{shown(given[oneof])} is given too, and only one of {oneof} may be")
+                    state["_group_current"][oneof] = column.name
+                state[column.name] = read
+            except ValueError as error:
+                raise _at(f".{shown(name) if column is None else name}", error) from None
+        for field in table.required.values() if table.required and self._complete else ():
+            if not is_sent(field, state.get(field.name)):
+                raise _at(f".{field.json_name}", "the field is required, and is not given")
 
-    def names_of(self, cls: type[Any]) -> dict[str, FieldPlan]:
-        names = self._names.get(cls)
-        if names is None:
-            fields = plan_of(cls).fields
-            names = {field.proto_name: field for field in fields} | {field.json_name: field for field in fields}
-            for field in fields:  # JSON that was saved by classes of betterproto's generator has Python's names
-                names.setdefault(plain := field.name.removesuffix("_"), field)
-                names.setdefault(json_name(plain), field)
-            self._names[cls] = names
-        return names
+    def _extension(self, table: Table, state: dict[str, Any], name: Any, value: Json, depth: int) -> None:
+        extension = known_extensions(table.cls).get(name) if str(name).startswith("[") else None
+        if extension is not None:
+            column = table_of(extension.holder).columns["value"]
+            if value is not None or column.takes_null:
+                encoded = extension.encode(self._field(column, value, depth))
+                state["_unknown_fields"] = state.get("_unknown_fields", b"") + encoded
+        elif not self._ignore_unknown:
+            raise ValueError(no_such_field(name_of(table.cls), name, table.by_key))
 
-    def _field(self, field: FieldPlan, value: Json, path: str, depth: int) -> Any:
-        if field.label is Label.REPEATED:
-            if not isinstance(value, list):
-                raise JsonError(path, str(leaves.unexpected("a list", value)))
-            items = (self.single(field, item, f"{path}[{index}]", depth) for index, item in enumerate(value))
-            return [item for item in items if item is not UNSET]
-        if field.label is not Label.MAP:
-            return self.single(field, value, path, depth)
+    def _field(self, column: Column, value: Json, depth: int) -> Any:
+        if column.is_single:
+            return self.single(column, value, depth)
+        if column.field.key is not None:
+            return self._map(column, column.field.key, value, depth)
+        if not isinstance(value, list):
+            raise leaves.unexpected("a list", value)
+        items = []
+        for index, item in enumerate(value):
+            try:
+                if (read := self.single(column, item, depth)) is not UNSET:
+                    items.append(read)
+            except ValueError as error:
+                raise _at(f"[{index}]", error) from None
+        return items
+
+    def _map(self, column: Column, key_kind: str, value: Json, depth: int) -> dict[Any, Any]:
         if not isinstance(value, dict):
-            raise JsonError(path, str(leaves.unexpected("an object (a map)", value)))
+            raise leaves.unexpected("an object (a map)", value)
         entries: dict[Any, Any] = {}
         for name, item in value.items():
-            place = member(path, name)
             try:
-                key = leaves.read_key(field.key or "", name)
+                key = leaves.read_key(key_kind, name)
             except ValueError as error:
-                raise JsonError(place, f"the key: {error}") from None
-            if key in entries:
-                raise JsonError(place, f"the key {key} is given twice")
-            entries[key] = self.single(field, item, place, depth)
-        return {key: item for key, item in entries.items() if item is not UNSET}
+                raise _at(member("", name), f"the key: {error}") from None
+            try:
+                if key in entries:
+                    raise ValueError(f"the key {key} is given twice")
+                entries[key] = self.single(column, item, depth)
+            except ValueError as error:
+                raise _at(member("", name), error) from None
+        return entries if column.is_message else {key: item for key, item in entries.items() if item is not UNSET}
 
-    def single(self, field: FieldPlan, value: Json, path: str, depth: int) -> Any:
+    def single(self, column: Column, value: Json, depth: int) -> Any:
         """Convert one JSON value of a field, such as a list item. Return UNSET for an ignored unknown enum value."""
-        if field.kind == "message":
-            if value is None and origin_of(field.cls) is not pb.Value:
-                raise JsonError(path, "null cannot be in a list or map")
-            return self.message(field.cls or object, value, path, depth - 1)
-        try:
-            if field.kind == "enum":
-                return read_enum(field, value, ignore_unknown=self._ignore_unknown)
-            if field.kind == "timestamp":
-                return join_timestamp(*leaves.read_timestamp(value), 0)
-            if field.kind == "duration":
-                return join_duration(*leaves.read_duration(value), 0)
-            return leaves.read_scalar(field.wrapped or field.kind, value)
-        except ValueError as error:
-            raise JsonError(path, str(error)) from None
+        if column.read is not None:
+            return column.read(value)
+        if not column.is_message:
+            return read_enum(column.field, value, ignore_unknown=self._ignore_unknown)
+        if value is None and column.origin is not pb.Value:
+            raise ValueError("null cannot be in a list or map")
+        return self.message(column.cls, value, depth - 1)
 
-    def _bare(self, cls: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
-        if origin_of(cls) is pb.Struct and not isinstance(value, dict):
-            raise leaves.unexpected("an object", value)
-        [field] = plan_of(cls).fields
-        return {field.name: self._field(field, value, path, depth)}
+    def _special(self, table: Table, value: Json, depth: int) -> dict[str, Any]:
+        """Return the fields of a well-known type, from its own form in JSON."""
+        if table.special in BARE:
+            if table.special is pb.Struct and not isinstance(value, dict):
+                raise leaves.unexpected("an object", value)
+            [column] = table.columns.values()
+            return {column.name: self._field(column, value, depth)}
+        if table.special is pb.Any:
+            return self._any(value, depth)
+        if table.special is pb.FieldMask:
+            return {"paths": leaves.mask_paths(value)}
+        seconds, nanos = leaves.read_duration(value) if table.special is pb.Duration else leaves.read_timestamp(value)
+        return {"seconds": seconds, "nanos": nanos}
 
-    def _value(self, cls: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
-        members: Any = self.names_of(cls)
-        match value:
-            case None:
-                return {"null_value": members["null_value"].cls(0)}
-            case bool():
-                return {"bool_value": value}
-            case str():
-                return {"string_value": leaves.read_scalar("string", value)}
-            case int() | float():
-                return {"number_value": leaves.read_scalar("double", value)}
-            case dict():
-                return {"struct_value": self.message(members["struct_value"].cls, value, path, depth - 1)}
-            case list():
-                return {"list_value": self.message(members["list_value"].cls, value, path, depth - 1)}
-        raise leaves.unexpected("a JSON value", value)
+    def _value(self, table: Table, value: Json, depth: int) -> Any:
+        name = _MEMBERS.get(type(value)) or next(filter(None, map(_MEMBERS.get, value.__class__.__mro__)), None)
+        if name is None:
+            raise leaves.unexpected("a JSON value", value)
+        column = table.columns[name]
+        if table.plan.lean:
+            message = object.__new__(table.cls)
+            state = message.__dict__
+            state["_group_current"] = _CHOICES[name]
+        else:
+            message, state = table.plan.new()
+            state["_group_current"]["kind"] = name
+        state[name] = self.single(column, value, depth) if column.read is None else column.read(value)
+        return message
 
-    def _any(self, _: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
+    def _any(self, value: Json, depth: int) -> dict[str, Any]:
         if not isinstance(value, dict):
             raise leaves.unexpected('an object with "@type"', value)
         if not value:
             return {}
         if "@type" not in value:
             raise ValueError('"@type" is missing, which says what the Any holds')
-        url = value["@type"]
         try:
-            leaves.read_scalar("string", url)
+            url = leaves.read_scalar("string", value["@type"])
         except ValueError as error:
-            raise JsonError(f"{path}.@type", str(error)) from None
-        cls = class_of_url(url, self._types, f"{path}.@type")
+            raise _at(".@type", error) from None
+        cls = class_of_url(url, self._types, ".@type", _at)
         content = {name: item for name, item in value.items() if name != "@type"}
-        if origin_of(cls) in self._special or (origin_of(cls) is pb.Empty and "value" in content):
-            if "value" not in content or (len(content) > 1 and not self._ignore_unknown):
-                raise ValueError(f'{name_of(cls)} goes into an Any as "@type" and "value", and nothing else')
-            inside = self.message(cls, content["value"], f"{path}.value", depth - 1)
-        else:
-            inside = self.message(cls, content, path, depth - 1)
-        return {"type_url": url, "value": encode(inside)}
-
-
-def _pair(parts: tuple[int, int]) -> dict[str, Any]:
-    return {"seconds": parts[0], "nanos": parts[1]}
-
-
-def takes_null(field: FieldPlan) -> bool:
-    """Return whether null is a value of the field. For other fields null means that the field is not set."""
-    return origin_of(field.cls) in (pb.Value, pb.NullValue) and field.label not in (Label.REPEATED, Label.MAP)
+        if table_of(cls).special is None and not (origin_of(cls) is pb.Empty and "value" in content):
+            return {"type_url": url, "value": encode(self.message(cls, content, depth - 1))}
+        if "value" not in content or (len(content) > 1 and not self._ignore_unknown):
+            raise ValueError(f'{name_of(cls)} goes into an Any as "@type" and "value", and nothing else')
+        try:
+            return {"type_url": url, "value": encode(self.message(cls, content["value"], depth - 1))}
+        except ValueError as error:
+            raise _at(".value", error) from None
 
 
 def read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
@@ -360,132 +345,161 @@ def read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
 class Writer:
     """Converts messages to JSON values.
 
-    The methods take `path`, the place in the JSON for errors, and `depth`, the number of message levels that are still
-    allowed, including the current level.
+    The JSON shows what a peer would decode from the message's bytes. Most messages hold just that, and are converted as
+    they are. At any other value, such as a tuple, a numpy integer or an unknown field, and at any error, `write`
+    starts again with a decoded copy. So only the encoder decides what such a value means, and if it is valid.
+
+    The inner methods take `depth` and raise ValueError, as those of `Reader` do.
 
     Args:
         defaults: whether to include scalars, lists and maps that are not set.
         types: returns the class for the full name of a message in an Any.
         extensions: whether to include the known extensions.
+        checks: whether to raise Unusual for messages and keys that may differ from their decoded copies.
     """
 
-    def __init__(self, defaults: bool, types: Types, *, extensions: bool = False) -> None:
+    def __init__(self, defaults: bool, types: Types, *, extensions: bool = False, checks: bool = True) -> None:
         self._extensions = extensions
         self._defaults = defaults
         self._types = types
-        self._special: dict[type[Any], Callable[[Mapping[str, Any], str, int], Json]] = {
-            pb.Any: self._any,
-            pb.Duration: lambda state, *_: leaves.duration_text(_or(state, "seconds", 0), _or(state, "nanos", 0)),
-            pb.FieldMask: lambda state, *_: leaves.mask_text(_or(state, "paths", [])),
-            pb.Timestamp: lambda state, *_: leaves.timestamp_text(_or(state, "seconds", 0), _or(state, "nanos", 0)),
-            pb.Value: self._value,
-            **{cls: partial(self._bare, cls) for cls in BARE},
-        }
+        self._checks = checks
 
     def write(self, message: betterproto.Message) -> Json:
         try:
-            return self.message(self.read(*class_and_bytes(message), "$"), "$", MAX_DEPTH)
+            return self.message(message.__class__, message, MAX_DEPTH)
+        except (*WRITE_ERRORS, SerializationError, RecursionError):
+            writer = Writer(self._defaults, self._types, extensions=self._extensions, checks=False)
+        try:
+            cls, body = class_and_bytes(message)
+            return writer.message(cls, _decoded(cls, body), MAX_DEPTH)
+        except ValueError as error:
+            raise located("$", error) from error.__cause__
         except RecursionError as error:
             raise JsonError("$", "nested too deeply for what is left of the stack") from error
 
-    def read(self, cls: type[Any], body: bytes, path: str) -> betterproto.Message:
-        try:
-            message: betterproto.Message = decode(cls, body, limits=LIMITS)
-        except DecodeError as error:
-            raise JsonError(path, f"broken inside: {error.message}") from error
-        return message
-
-    def message(self, message: betterproto.Message, path: str, depth: int) -> Json:
+    def message(self, cls: type[Any], message: Any, depth: int) -> Json:
+        if type(message) is not cls or message._unknown_fields:
+            if self._checks:
+                raise leaves.Unusual
+            message = converted(message, pb.Value if origin_of(cls) is pb.Value else cls)
         if depth <= 0:
-            raise too_deep(path)
-        state = field_states(message)
-        if special := self._special.get(origin_of(type(message))):
-            try:
-                return special(state, path, depth)
-            except ValueError as error:
-                raise JsonError(path, str(error)) from None
+            raise _TooDeep
+        table = table_of(cls)
+        if table.special is None:
+            return self._fields(table, raw_state(message), depth)
+        if table.special is pb.Value:
+            return self._value(table, message, depth)
+        return self._special(table, message, depth)
+
+    def _fields(self, table: Table, state: dict[str, Any], depth: int) -> Json:
         shown = {}
-        for field in plan_of(type(message)).fields:
-            value = state[field.name]
-            if value is UNSET and not self._defaults:
+        for name, column in table.columns.items():
+            if name not in state and not self._defaults:
                 continue
-            place = f"{path}.{field.json_name}"
-            if is_sent(field, value):
-                shown[field.json_name] = self._field(field, value, place, depth)
-            elif self._defaults and (default := _default(field)) is not None:
-                shown[field.json_name] = self._field(field, default, place, depth)
-        if state["_unknown_fields"] and self._extensions:
+            value = state.get(name)
             try:
-                extensions, _ = read_extensions(type(message), state["_unknown_fields"], LIMITS)
-            except DecodeError as error:
-                raise JsonError(path, f"an extension cannot be read: {error}") from error
-            for field, value in extensions:
-                shown[field.json_name] = self._field(field, value, f"{path}.{field.json_name}", depth)
+                if column.is_simple and type(value) is column.usual and value:
+                    shown[column.key] = column.write(value)
+                elif value is not UNSET and value is not None and _is_shown(column, value, state):
+                    shown[column.key] = self._field(column, value, depth)
+                elif self._defaults and column.default is not None:
+                    shown[column.key] = self._field(column, column.default, depth)
+            except ValueError as error:
+                raise _at(f".{column.key}", error) from error.__cause__
+        if table.required and self._checks and not shown.keys() >= table.required.keys():
+            raise leaves.Unusual
+        if self._extensions and state.get("_unknown_fields"):
+            self._add_extensions(table.cls, state["_unknown_fields"], shown, depth)
         return shown
 
-    def _field(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
-        if field.label is Label.REPEATED:
-            items = enumerate(list_to_send(value))
-            return [self.single(field, item, f"{path}[{index}]", depth) for index, item in items]
-        if field.label is Label.MAP:
-            named = ((leaves.show_key(key), item) for key, item in value.items())
-            return {name: self.single(field, item, member(path, name), depth) for name, item in named}
-        return self.single(field, value, path, depth)
-
-    def single(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
-        if field.kind == "message":
-            return self.message(converted(value, field.cls or object), path, depth - 1)  # type: ignore[arg-type]
-        if field.kind == "enum":
-            if origin_of(field.cls) is pb.NullValue:
-                return None
-            cls: Any = field.cls
-            name = cls.try_value(value).name
-            return int(value) if name is None else getattr(cls, "_proto_names", {}).get(name, name)
+    def _add_extensions(self, cls: type[Any], unknown: bytes, shown: dict[str, Json], depth: int) -> None:
         try:
-            if field.kind == "timestamp":
-                return leaves.timestamp_text(*split_timestamp(value))
-            if field.kind == "duration":
-                return leaves.duration_text(*split_duration(value))
-            return leaves.show_scalar(field.wrapped or field.kind, value)
-        except ValueError as error:
-            raise JsonError(path, str(error)) from None
+            extensions, _ = read_extensions(cls, unknown, LIMITS)
+        except DecodeError as error:
+            raise _Misfit(f"an extension cannot be read: {error}") from error
+        for field, value in extensions:
+            try:
+                shown[field.json_name] = self._field(Column(field), value, depth)
+            except ValueError as error:
+                raise _at(f".{field.json_name}", error) from error.__cause__
 
-    def _bare(self, cls: type[Any], state: Mapping[str, Any], path: str, depth: int) -> Json:
-        [field] = plan_of(cls).fields
-        return self._field(field, _or(state, field.name, _default(field)), path, depth)
+    def _field(self, column: Column, value: Any, depth: int) -> Json:
+        if column.is_single:
+            return self.message(column.cls, value, depth - 1) if column.is_message else column.write(value)
+        if column.field.key is not None:
+            return self._map(column, column.field.key, value, depth)
+        items = []
+        for index, item in enumerate(value if type(value) is list else list_to_send(value)):
+            try:
+                items.append(self.message(column.cls, item, depth - 1) if column.is_message else column.write(item))
+            except ValueError as error:
+                raise _at(f"[{index}]", error) from error.__cause__
+        return items
 
-    def _value(self, state: Mapping[str, Any], path: str, depth: int) -> Json:
-        chosen = state["_group_current"]["kind"]
-        if chosen is None or chosen == "null_value":  # an empty Value has no JSON form; null is the closest
-            return None
-        value = state[chosen]
-        if isinstance(value, betterproto.Message):
-            return self.message(value, path, depth - 1)
-        shown = leaves.show_scalar("double", value) if chosen == "number_value" else value
-        if chosen == "number_value" and isinstance(shown, str):
-            raise ValueError(f"a Value cannot be {shown} in JSON, where it would be text")
-        return shown
+    def _map(self, column: Column, key_kind: str, value: Any, depth: int) -> Json:
+        _, _, check_key = leaves.functions_of(key_kind)
+        entries = {}
+        for key, item in value.items():
+            if self._checks:
+                check_key(key)
+            name = key if type(key) is str else leaves.show_key(key)
+            try:
+                entries[name] = self.message(column.cls, item, depth - 1) if column.is_message else column.write(item)
+            except ValueError as error:
+                raise _at(member("", name), error) from error.__cause__
+        return entries
 
-    def _any(self, state: Mapping[str, Any], path: str, depth: int) -> Json:
-        url, body = _or(state, "type_url", ""), _or(state, "value", b"")
+    def _special(self, table: Table, message: Any, depth: int) -> Json:
+        """Return a well-known type in its own form."""
+        if table.special in BARE:
+            [column] = table.columns.values()
+            value = raw_state(message).get(column.name)
+            return self._field(column, column.default if value is None or value is UNSET else value, depth)
+        state = raw_state(_decoded(table.cls, encode(message)) if self._checks else message)
+        state = {name: value for name, value in state.items() if value is not None and value is not UNSET}
+        if table.special is pb.Any:
+            return self._any(state.get("type_url", ""), state.get("value", b""), depth)
+        if table.special is pb.FieldMask:
+            return leaves.mask_text(state.get("paths", []))
+        show = leaves.duration_text if table.special is pb.Duration else leaves.timestamp_text
+        return show(state.get("seconds", 0), state.get("nanos", 0))
+
+    def _value(self, table: Table, message: Any, depth: int) -> Json:
+        chosen = message._group_current["kind"]
+        if chosen is None or (chosen == "null_value" and not self._checks):
+            return None  # an empty Value has no JSON form; null is the closest
+        value: Any = raw_state(message).get(chosen)
+        column = table.columns[chosen]
+        if not self._checks and type(value) is not column.usual and isinstance(value, betterproto.Message):
+            return self.message(type(value), value, depth - 1)
+        if chosen == "number_value" and not math.isfinite(value):
+            raise ValueError(f"a Value cannot be {leaves.show_scalar('double', value)} in JSON, where it would be text")
+        return self._field(column, value, depth) if self._checks else value
+
+    def _any(self, url: str, body: bytes, depth: int) -> Json:
         if not url and not body:
             return {}
-        cls = class_of_url(url, self._types, path)
-        shown = self.message(self.read(cls, body, path), path, depth - 1)
-        return {"@type": url, "value": shown} if origin_of(cls) in self._special else {"@type": url, **shown}
+        cls = class_of_url(url, self._types, "", _at)
+        shown = self.message(cls, _decoded(cls, body), depth - 1)
+        return {"@type": url, **shown} if table_of(cls).special is None else {"@type": url, "value": shown}
 
 
-def _or(state: Mapping[str, Any], name: str, default: Any) -> Any:
-    """Return the field's value, or the default when it is not set."""
-    value = state[name]
-    return default if value is UNSET or value is None else value
+def _decoded(cls: type[Any], body: bytes) -> Any:
+    try:
+        return decode(cls, body, limits=LIMITS)
+    except DecodeError as error:
+        raise _Misfit(f"broken inside: {error.message}") from error
 
 
-def _default(field: FieldPlan) -> Any:
-    """Return the default value of a protobuf field, such as 0 or []. Return None for a field with explicit presence."""
-    if field.label in (Label.REPEATED, Label.MAP):
-        return [] if field.label is Label.REPEATED else {}
-    if field.label is not Label.IMPLICIT or field.kind not in SCALARS:
-        return None
-    cls: Any = field.cls
-    return cls.try_value(0) if field.kind == "enum" else SCALARS[field.kind].default
+def _is_shown(column: Column, value: Any, state: Mapping[str, Any]) -> bool:
+    """Return whether the encoder would write a field of the message whose `__dict__` is `state`."""
+    if column.field.oneof is not None:
+        return bool(state["_group_current"][column.field.oneof] == column.name)
+    if not column.is_single and type(value) is not type(column.default):
+        raise leaves.Unusual
+    if column.is_message and type(value) is column.cls:
+        if value._serialized_on_wire:
+            return True
+        if encode(value):  # a read has created it, and something inside has changed
+            raise leaves.Unusual
+    return is_sent(column.field, value) if column.is_single else bool(value)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import functools
 import math
 import re
 import struct
@@ -56,6 +57,57 @@ _MAX_DURATION = 315_576_000_000  # seconds; about 10,000 years
 # ---------------------------------------------------------------- scalars
 
 
+class Unusual(TypeError):
+    """A value may differ from its decoded copy, so only the encoder can say what it means."""
+
+
+@functools.cache
+def functions_of(kind: str) -> tuple[Callable[[Any], Any], Callable[[Any], Any] | None, Callable[[Any], Any]]:
+    """Return the functions `read`, `show` and `write` of a `Column` for a scalar type; not for enums."""
+    usual = type(SCALARS[kind].default)
+    is_wide = kind in WIDE
+    count = 2**64 if is_wide else 2**32
+    low = 0 if kind.startswith(("uint", "fixed")) else -count // 2
+    high = low + count
+
+    def read_whole(value: Any) -> Any:
+        is_digits = type(value) is str and len(value) <= 20 and value.isascii() and value.isdigit() and value[0] != "0"
+        number = int(value) if is_digits else value
+        return number if type(number) is int and low <= number < high else read_scalar(kind, value)
+
+    def write_whole(value: Any) -> Any:
+        if type(value) is not int or not low <= value < high:
+            raise Unusual
+        return str(value) if is_wide else value
+
+    def read_text(value: Any) -> Any:
+        return value if type(value) is str and value.isascii() else read_scalar(kind, value)
+
+    def write_text(value: Any) -> Any:
+        if type(value) is not str:
+            raise Unusual
+        return value if value.isascii() else read_scalar(kind, value)
+
+    def read_float(value: Any) -> Any:
+        return float(value) if type(value) in (float, int) and -1e38 < value < 1e38 else read_scalar(kind, value)
+
+    def write_float(value: Any) -> Any:
+        layout: Any = SCALARS[kind].layout
+        return show_scalar(kind, layout.unpack(layout.pack(value))[0])  # rounded as the encoder rounds
+
+    def write_other(value: Any) -> Any:
+        if type(value) is not usual:
+            raise Unusual
+        return show_scalar(kind, value)
+
+    show = None if kind in ("string", "bool") else functools.partial(show_scalar, kind)
+    if usual is int:
+        return read_whole, str if is_wide else None, write_whole
+    if usual is str:
+        return read_text, show, write_text
+    return (read_float, show, write_float) if usual is float else (_READERS[kind], show, write_other)
+
+
 def show_scalar(kind: str, value: Any) -> Any:
     """Convert a value of the protobuf scalar type `kind` to a JSON value. This function does not handle enums."""
     if kind in WIDE:
@@ -80,8 +132,6 @@ def _shortest(value: float) -> float:
 
 def read_scalar(kind: str, value: Any) -> Any:
     """Return the scalar that a JSON value stands for; not for enums. Raises ValueError."""
-    if kind == "string" and type(value) is str and value.isascii():  # the usual text needs no further check
-        return value
     read: Callable[[Any], Any] = _READERS.get(kind, read_integer)
     try:
         result = read(value)
@@ -175,6 +225,8 @@ def show_key(value: Any) -> str:
 
 def read_key(kind: str, name: Any) -> Any:
     """Return the map key that the name of a JSON member stands for. Raises ValueError."""
+    if kind == "string" and type(name) is str and name.isascii():  # the usual key needs no further check
+        return name
     if kind == "bool":
         if name not in ("true", "false"):
             raise unexpected('"true" or "false"', name)

@@ -25,7 +25,7 @@ _dump = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circul
 def as_json(cls: type) -> Coded | None:
     """Return the JSON codec for a message class of betterproto or google.protobuf, and None for other classes."""
     if issubclass(cls, betterproto.Message):
-        return Coded(_write, _read, (cls, Reader(ignore_unknown=True)))  # a reader remembers the names of fields
+        return Coded(_write, _read, (cls, Reader(ignore_unknown=True)))
     if any(base.__module__ == "google.protobuf.message" for base in cls.__mro__):
         return Coded(_write_google, _read_google, (cls, import_module("google.protobuf.json_format")))
     return None
