@@ -23,6 +23,7 @@ from orbit_lite.codec.wire import (
     INNER,
     LEN,
     ONE_BYTE,
+    PAIRS,
     SECOND,
     THIRD,
     VARINT,
@@ -140,7 +141,11 @@ def _pack_by_table(values: Sequence[Any], scalar: Scalar) -> bytes:
         else:
             if body.isascii():  # numbers below 128 are their own encoding
                 return body
-    return b"".join([table[value] if 0 <= value < 16384 else write(value) for value in values])
+    parts = [
+        table[n] if 0 <= n < 16384 else PAIRS[n & 16383] + table[n >> 14] if 0 < n < 1 << 28 else write(n)
+        for n in values
+    ]
+    return b"".join(parts)
 
 
 @functools.cache

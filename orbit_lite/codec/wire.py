@@ -298,7 +298,7 @@ def _skip_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> 
 
 ONE_BYTE = tuple(bytes((value,)) for value in range(128))
 INNER = tuple(bytes((value | 128,)) for value in range(128))  # more bytes follow
-_PAIRS = tuple(low + high for high in INNER for low in INNER)  # 0.7 MB, made in 1 ms; halves the time of varint()
+PAIRS = tuple(low + high for high in INNER for low in INNER)  # 0.7 MB, made in 1 ms; halves the time of varint()
 
 
 def varint(value: int) -> bytes:
@@ -308,12 +308,12 @@ def varint(value: int) -> bytes:
     if value < 1 << 14:
         return INNER[value & 127] + ONE_BYTE[value >> 7]
     if value < 1 << 21:
-        return _PAIRS[value & 0x3FFF] + ONE_BYTE[value >> 14]
+        return PAIRS[value & 0x3FFF] + ONE_BYTE[value >> 14]
     if value < 1 << 28:
-        return _PAIRS[value & 0x3FFF] + INNER[value >> 14 & 127] + ONE_BYTE[value >> 21]
+        return PAIRS[value & 0x3FFF] + INNER[value >> 14 & 127] + ONE_BYTE[value >> 21]
     low = value & 0xFFF_FFFF
     high = value >> 28
-    return _PAIRS[low & 0x3FFF] + _PAIRS[low >> 14] + (ONE_BYTE[high] if high < 128 else varint(high))
+    return PAIRS[low & 0x3FFF] + PAIRS[low >> 14] + (ONE_BYTE[high] if high < 128 else varint(high))
 
 
 def tag_of(number: int, wire_type: int) -> int:
