@@ -7,22 +7,29 @@ other members.
 
 from __future__ import annotations
 
-from math import isnan
-from typing import Any
+from datetime import datetime, timedelta
+from typing import Any, cast
 
 from orbit_lite.codec._given import entries_to_send, list_to_send
 from orbit_lite.codec.faults import check_own_values
-from orbit_lite.codec.message import Message
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, has_content, is_sent, raw_state
+from orbit_lite.codec.message import Message, are_nan
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, has_content, is_sent, raw_state
+from orbit_lite.codec.scalars import SCALARS
 
 
 class NullableMessage(Message):
     """A message whose unset sub-messages, oneof members and scalars with presence read as None."""
 
     _orbit_nullable = True
+    _orbit_exact = cast(dict[str, object], {})  # the `_exact_class` of each field, by name
 
     # pydantic would write bytes as UTF-8, which most are not.
     __pydantic_config__ = {"ser_json_bytes": "base64", "val_json_bytes": "base64"}  # noqa: RUF012
+
+    @classmethod
+    def _orbit_prepare(cls, plan: MessagePlan) -> None:
+        super()._orbit_prepare(plan)
+        cls._orbit_exact = {field.name: _exact_class(field) for field in plan.fields}
 
     def _orbit_check(self) -> None:
         # This makes pydantic refuse a request with a number out of range, which would otherwise fail when it is sent.
@@ -46,21 +53,20 @@ class NullableMessage(Message):
         """
         return is_sent(self._orbit_fields[name], raw_state(self).get(name))
 
-    def _orbit_sent(self) -> dict[str, Any]:
-        """Return a dict of the fields that encoding this message would write, in the order of their numbers."""
-        state = raw_state(self)
-        fields = (field for name, field in self._orbit_fields.items() if name in state)
-        return {field.name: state[field.name] for field in fields if is_sent(field, state[field.name])}
-
     def __eq__(self, other: object) -> bool:
         if type(self) is not type(other):
             return NotImplemented
-        values = self._orbit_sent()
-        other_values = other._orbit_sent()
-        if values.keys() != other_values.keys():
-            return False
-        if not all(_are_equal(self._orbit_fields[name], values[name], other_values[name]) for name in values):
-            return False
+        state = self.__dict__
+        other_state = other.__dict__
+        for name in state | other_state:
+            value = state.get(name)
+            other_value = other_state.get(name)
+            if type(value) is type(other_value) is self._orbit_exact.get(name):
+                if value == other_value:
+                    continue
+                return False
+            if name in self._orbit_fields and not _are_equal(self._orbit_fields[name], value, other_value):
+                return False
         return not self._orbit_times or self._orbit_has_nanoseconds_of(other)
 
     __hash__ = None
@@ -69,12 +75,23 @@ class NullableMessage(Message):
         return has_content(self)
 
     def __repr__(self) -> str:
-        shown = ", ".join(f"{name}={value!r}" for name, value in self._orbit_sent().items())
+        shown = ", ".join(f"{name}={raw_state(self)[name]!r}" for name in self._orbit_fields if self.is_set(name))
         return f"{type(self).__name__}({shown})"
 
 
+def _exact_class(field: FieldPlan) -> type | None:
+    """Return the usual class of a field's value if `==` alone can compare such values. NaN and -0.0 need more."""
+    scalar = SCALARS.get(field.wrapped or field.kind)
+    item = field.cls or (type(scalar.default) if scalar else datetime if field.kind == "timestamp" else timedelta)
+    return None if item is float else dict if field.key else list if field.label is Label.REPEATED else item
+
+
 def _are_equal(field: FieldPlan, value: Any, other: Any) -> bool:
-    """Return whether two values of a field are equal. NaN equals NaN, or a message would differ from its copy."""
+    """Return whether two values of a field are equal."""
+    if type(value) is type(other) is float and value and value == other and field.label is Label.IMPLICIT:
+        return True
+    if not is_sent(field, value) or not is_sent(field, other):
+        return is_sent(field, value) == is_sent(field, other)
     if field.label is Label.REPEATED:
         items = list_to_send(value)
         other_items = list_to_send(other)
@@ -87,6 +104,4 @@ def _are_equal(field: FieldPlan, value: Any, other: Any) -> bool:
 
 
 def _is_same(value: Any, other: Any) -> bool:
-    if isinstance(value, float) and isinstance(other, float) and isnan(value):
-        return isnan(other)
-    return bool(value == other)
+    return bool(value == other) or are_nan(value, other)

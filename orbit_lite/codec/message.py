@@ -21,6 +21,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
+from math import isnan
 from typing import Any, Self, TypeVar, cast, get_type_hints
 
 import betterproto
@@ -118,6 +119,7 @@ class Message(betterproto.Message):
     _orbit_fields = cast(Mapping[str, FieldPlan], {})  # by name
     _orbit_members = cast(Mapping[str, Sequence[str]], {})  # the names of each oneof's members
     _orbit_times = cast(Sequence[str], ())  # the names of the fields that hold Timestamps or Durations
+    _orbit_mask = cast(dict[str, None], {})  # has the names of the fields that hold messages
 
     # Without a Python hook, CPython reads attributes without a call.
     __getattribute__ = object.__getattribute__
@@ -145,6 +147,7 @@ class Message(betterproto.Message):
             oneof: [field.name for field in plan.fields if field.oneof == oneof] for oneof in plan.oneofs
         }
         cls._orbit_times = [field.name for field in plan.fields if field.kind in ("timestamp", "duration")]
+        cls._orbit_mask = {field.name: None for field in plan.fields if field.kind == "message"}
         ours: tuple[object, ...] = (Message._orbit_assign, cls._orbit_assign, object.__setattr__)
         if cls.__setattr__ in ours:  # a subclass's own hook stays
             cls.__setattr__ = object.__setattr__ if plan.hookless else cls._orbit_assign  # type: ignore[method-assign,assignment]
@@ -223,7 +226,6 @@ class Message(betterproto.Message):
         state["_group_current"] = choices
 
     def __raw_get(self, name: str) -> Any:
-        # betterproto's == reads fields only through this method, by its mangled name.
         value = raw_state(self).get(name)
         return plan_of(type(self)).unset[name] if value is None or value is UNSET else value
 
@@ -237,20 +239,41 @@ class Message(betterproto.Message):
     def __eq__(self, other: object) -> bool:
         if type(self) is not type(other):
             return NotImplemented
-        if raw_state(self) != raw_state(other):
+        state = self.__dict__
+        other_state = other.__dict__
+        # Comparing a sub-message twice would double the time at each level. So the quick test masks sub-messages.
+        mask = self._orbit_mask
+        if len(mask) > len(state):  # a oneof may have hundreds of members
+            mask = dict.fromkeys(filter(mask.__contains__, state))
+        names: Collection[str] = mask
+        if (state | mask != other_state | mask) if mask else (state != other_state):
             # For betterproto and the classes of its generator, `Vote(yes=Yes())` equals `Vote(no=No())`.
             if hasattr(self, "_full_name") and self._group_current != other._group_current:
                 return False
-            if not super().__eq__(other):  # defaults, NaN and unknown fields
+            names = [field.name for field in plan_of(type(self)).fields]
+        for name in names:
+            value = state.get(name)
+            other_value = other_state.get(name)
+            if value is other_value:
+                continue
+            if value is None or other_value is None or value is UNSET or other_value is UNSET:
+                value = self._orbit_or_default(name)
+                other_value = other._orbit_or_default(name)
+            if not (value == other_value or are_nan(value, other_value)):
                 return False
         return not self._orbit_times or self._orbit_has_nanoseconds_of(other)
+
+    def _orbit_or_default(self, name: str) -> Any:
+        value = self.__raw_get(name)
+        return self._get_field_default(name) if value is UNSET else value
 
     def _orbit_has_nanoseconds_of(self, other: Message) -> bool:
         """Return whether the times in two messages have the same digits below the microsecond, which `==` ignores."""
         for name in self._orbit_times:
             value = self.__dict__.get(name)
             other_value = other.__dict__.get(name)
-            if value is not other_value and _nanoseconds_in(value) != _nanoseconds_in(other_value):
+            is_plain = type(value) is type(other_value) is datetime
+            if not is_plain and value is not other_value and _nanoseconds_in(value) != _nanoseconds_in(other_value):
                 return False
         return True
 
@@ -370,6 +393,11 @@ def plain_times(value: T) -> T:
     elif isinstance(value, tuple) and hasattr(value, "_make"):  # a named tuple
         plain = plain._make(map(plain_times, plain))
     return cast(T, plain)
+
+
+def are_nan(value: object, other: object) -> bool:
+    """Return whether both values are NaN. They count as equal, or a message would differ from its copy."""
+    return isinstance(value, float) and isinstance(other, float) and isnan(value) and isnan(other)
 
 
 def _nanoseconds_in(value: Any) -> object:

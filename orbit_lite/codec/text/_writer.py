@@ -91,7 +91,7 @@ class Writer:
     def _field(self, name: str, field: FieldPlan, value: Any, depth: int) -> None:
         if field.label is Label.MAP:
             key_field, value_field = parts_of(field)
-            is_in_any = any("/" in outer for outer in self._path)  # there, another order would be other bytes
+            is_in_any = "/" in "".join(self._path)  # there, another order would be other bytes
             for key in value if is_in_any else sorted(value):
                 with self._braces(name):
                     self._single("key", key_field, key, depth)
