@@ -114,12 +114,11 @@ class DictWriter:
             return value if show is None else show(value)
         if not column.is_message:
             return value if self._python else _write_json(column, _python_scalar(value))
-        origin = column.origin
-        if origin in self._as_json:
+        if column.origin in self._as_json:
             try:
                 return _write_json(column, value)
             except JsonError:  # an Any of an unknown type is shown as its two fields
-                if origin in self._plain:
+                if column.origin in self._plain:
                     raise
         return self.write(value, around)
 

@@ -21,7 +21,8 @@ from orbit_lite.codec.plan import CLASSES, UNSET, WRITE_ERRORS, FieldPlan, conve
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.errors import SerializationError, quote
 
-__all__ = ["WELL_KNOWN", "WRAPPERS", "Json", "JsonError", "Reader", "Types", "Writer", "known_class", "origin_of"]
+__all__ = ["MAX_DEPTH", "WELL_KNOWN", "WRAPPERS", "Json", "JsonError", "Reader", "Types", "Writer", "class_of_url"]
+__all__ += ["hint", "known_class", "member", "name_of", "origin_of", "shown", "too_deep"]
 
 Json: TypeAlias = Any  # dict[str, Json] | list[Json] | str | int | float | bool | None
 

@@ -21,7 +21,7 @@ WRAPPERS: dict[type[Any], str] = {getattr(pb, f"{name}Value"): name.lower() for 
 #: All messages that JSON shows as their only field.
 BARE: tuple[type[Any], ...] = (pb.Struct, pb.ListValue, *WRAPPERS)
 #: All messages that have a JSON form of their own.
-_SPECIAL: tuple[type[Any], ...] = (*BARE, pb.Any, pb.Duration, pb.FieldMask, pb.Timestamp, pb.Value)
+_SPECIAL: tuple[Any, ...] = (*BARE, pb.Any, pb.Duration, pb.FieldMask, pb.Timestamp, pb.Value)
 #: Full name → class. These are always betterproto's own classes, which `orbit_lite.codec.json` knows.
 WELL_KNOWN: dict[str, type[Any]] = {f"google.protobuf.{cls.__name__}": cls for cls in (*_SPECIAL, pb.Empty)}
 _ORIGINS: dict[str, type[Any]] = {**WELL_KNOWN, "google.protobuf.NullValue": pb.NullValue}
