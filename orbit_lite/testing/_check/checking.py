@@ -1,14 +1,13 @@
 """Call all methods of some services in turn, shrink the calls that meet a bug, and report them."""
 
-from __future__ import annotations
-
 import asyncio
 import sysconfig
 import traceback
 import warnings
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain, islice
 from time import monotonic
 from typing import Any
 
@@ -26,6 +25,8 @@ from orbit_lite.testing._check.calls import Call, Name, Requests, Source, names_
 _NUMBER = "check-services-call"  # the metadata by which a handler's exception finds its call
 _MOST_REPLIES = 50  # a stream may be endless
 _MOST_HANGS = 3  # of one method, since each costs the whole timeout
+_MOST_SHOWN = 40  # calls of a finding
+_VARYING_CALLS = 6  # for each method and example
 _SHRINKING_CALLS = 1000  # for each finding
 _LIBRARIES = ("<", *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
 
@@ -33,6 +34,7 @@ _LIBRARIES = ("<", *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
 async def check_services(
     services: Iterable[Servable] | ServerApp,
     *,
+    known: Iterable[object] = (),
     examples: int = 100,
     skip: Iterable[str] = (),
     metadata: MetadataLike | None = None,
@@ -42,7 +44,8 @@ async def check_services(
     """Call every method with empty and drawn requests. The calls are real, so give the services a test's database.
 
     Args:
-        examples: how many drawn calls each method gets.
+        known: messages whose values the requests reuse, such as a fixture's row. A request is also sent as it is.
+        examples: how many drawn calls each method gets. Up to six times as many vary its accepted requests.
         skip: what to leave out, as `Method`, `package.Service` or `package.Service/Method`.
         metadata: sent with every call, such as a token.
         seed: the same seed sends the same requests to services that answer the same.
@@ -52,15 +55,19 @@ async def check_services(
         AssertionError: a handler crashes, hangs, or gives a reply that cannot be encoded. The error, or else a
             warning, also lists the methods that never answered OK.
         ConfigurationError: an argument is out of range, `skip` has an unknown name, or no method is left.
+        TypeError: `known` has something else than a message.
     """
     __tracebackhide__ = True  # for pytest
     seconds = seconds_of(timeout, "timeout")
     if examples < 0 or seconds <= 0:
         raise ConfigurationError(f"examples={examples} must be 0 or more, and timeout={timeout} more than 0")
+    known = list(known)
+    if others := [type(value).__name__ for value in known if not hasattr(type(value), "SerializeToString")]:
+        raise TypeError(f"known takes a list of messages, but has a value of type {others[0]}")
     app = services if isinstance(services, ServerApp) else ServerApp(list(services))
     app = replace(app, services=list(app.services))
     owners = {path: type(service) for service in app.services for path in service.__mapping__()}
-    check = _Check(owners, as_metadata(metadata), seconds, seed)
+    check = _Check(owners, as_metadata(metadata), seconds, Requests(seed, known))
     listening = _bug_listener.set(check.note_bug)
     try:
         async with Server(app) as server:
@@ -72,9 +79,9 @@ async def check_services(
                 await check.explore(methods, examples)
     finally:
         _bug_listener.reset(listening)
-    findings = list(check.findings())
     gaps = "\n".join(check.gaps(methods))
-    if findings:
+    gaps += "\nPass rows of the test's database, or valid requests, as known=[…]." if gaps else ""
+    if findings := list(check.findings()):
         raise AssertionError("\n\n".join([f"check_services failed with seed={seed}", *findings, gaps]).strip())
     if gaps:
         warnings.warn(f"check_services has not tested everything:\n{gaps}", stacklevel=2)
@@ -97,23 +104,57 @@ class _Check:
 
     channel: Channel
 
-    def __init__(self, services: Mapping[str, type], metadata: Metadata, timeout: float, seed: int) -> None:
+    def __init__(self, services: Mapping[str, type], metadata: Metadata, timeout: float, requests: Requests) -> None:
         self._services = services
         self._metadata = list(metadata.items())
         self._timeout = timeout
-        self._requests = Requests(seed)
+        self._requests = requests
         self._calls: list[Call] = []
         self._timeouts: Counter[Method] = Counter()
         self._shrunk: dict[str, Call] = {}  # by fault
 
     async def explore(self, methods: list[Method], examples: int) -> None:
-        for method, requests in self._requests.draw(methods, examples):
-            call = await self._call(method, requests)
-            if call.fault and call.fault not in self._shrunk:
-                self._shrunk[call.fault] = await self._shrink(call)
+        budgets = dict.fromkeys(methods, _VARYING_CALLS * examples)
+        varied: defaultdict[Method, set[object]] = defaultdict(set)
+        for stage, method, requests in self._requests.draw(methods, examples):
+            pending = [await self._call(method, requests)]
+            for call in pending:
+                # A reply with a further field shows that the request has reached further work.
+                traits = {stage, *(word for word, _, path in walk(call.replies) if path.count(".") == 1)}
+                if call.fault and call.fault not in self._shrunk:
+                    self._shrunk[call.fault] = await self._shrink(call)
+                elif stage and call.status == "OK" and call.method == method and not traits <= varied[method]:
+                    varied[method] |= traits
+                    pending += await self._vary(call, budgets[method] - len(pending) + 1)
+            budgets[method] -= len(pending) - 1
+
+    async def _vary(self, call: Call, most: int) -> list[Call]:
+        """Repeat an accepted call with one change at a time. Return the calls that this took, which `most` limits."""
+        end = len(self._calls) + most
+        # A second Create may need an unused name, and a second Delete needs the call that made its resource.
+        setups = [[], *([old] for old in script_of(call, self._calls, sharing=False)[-2:-5:-1])]
+        ways = [(setup, [name]) for setup in setups for name in [("", ""), *names_in([*setup, call][0].requests)][:10]]
+        for setup, fresh in [*ways, ways[0]]:
+            if len(self._calls) + 2 > end or (await self._replay([*setup, call], fresh)).status == "OK":
+                break
+        for requests in islice(self._requests.vary(call), (end - len(self._calls)) // (len(setup) + 1)):
+            await self._replay([*setup, replace(call, requests=requests)], fresh)
+        return self._calls[end - most :]
+
+    async def _replay(self, script: list[Call], fresh: list[Name]) -> Call:
+        """Repeat calls with unused values for the `fresh` names, which meet no old state, and return the last call."""
+        suffix = {str: str(len(self._calls)), bytes: b"%d" % len(self._calls), int: len(self._calls)}
+        names = {(word, value): value + suffix[type(value)] for word, value in fresh}
+        for old in script:
+            call = await self._call(old.method, renamed(old.requests, names))
+            values = {path: value for _, value, path in walk(call.replies)}
+            names |= {name: values[path] for name, path in old.new.items() if path in values}
+        return call
 
     async def _call(self, method: Method, requests: list[Any]) -> Call:
-        call = Call(self._services[method.path], method, requests, set(names_in(requests)))
+        sent = set(names_in(requests))
+        known = {name for name in sent if name[1] in self._requests.known_values}
+        call = Call(self._services[method.path], method, requests, sent, known)
         if not method.server_streaming and self._timeouts[method] >= _MOST_HANGS:
             return call  # unsent
         self._calls.append(call)
@@ -176,23 +217,20 @@ class _Check:
         end = len(self._calls) + _SHRINKING_CALLS
         variants = self._variants(best)
         while len(self._calls) < end and (variant := next(variants, None)):
-            script, names = variant
-            for old in script:
-                call = await self._call(old.method, renamed(old.requests, names))
-                values = {path: value for _, value, path in walk(call.replies)}
-                names |= {name: values[path] for name, path in old.new.items() if path in values}
-            if call.fault == best.fault and self._size(call) < self._size(best):
+            call = await self._replay(*variant)
+            if call.fault == best.fault and call.known <= best.known and self._size(call) < self._size(best):
                 best = call
                 variants = self._variants(best)
         return best
 
-    def _variants(self, call: Call) -> Iterator[tuple[list[Call], dict[Name, object]]]:
-        """Yield each simpler script as it is, and then with unused values for its names, which meet no old state."""
-        for script in filter(None, simpler(script_of(call, self._calls))):
-            yield script, {}
-            serial = len(self._calls)
-            suffix = {str: str(serial), bytes: b"%d" % serial, int: serial}
-            yield script, {(word, value): value + suffix[type(value)] for step in script for word, value in step.sent}
+    def _variants(self, call: Call) -> Iterator[tuple[list[Call], list[Name]]]:
+        """Yield each simpler script with the names that shall get unused values, and then without any."""
+        whole = script_of(call, self._calls)
+        least = script_of(call, whole, sharing=False)
+        used = [name for step in whole for name in step.sent - step.known if step is not call or str(name[1]).isalnum()]
+        short = ([step for step in whole if step in least or step is other] for other in reversed(whole))
+        for script in filter(None, chain(short if len(whole) > len(least) else (), simpler(whole))):
+            yield from ((script, used), (script, []))
 
     def _size(self, call: Call) -> tuple[int, int]:
         script = script_of(call, self._calls)
@@ -207,7 +245,14 @@ class _Check:
             earlier = [old for old in self._calls[: self._calls.index(first_calls[fault])] if old.status == "OK"]
             if len(script) == 1 and any((old.method, old.requests) == (call.method, call.requests) for old in earlier):
                 script = [*earlier, call]  # the fault depends on a state to which no name leads
-            yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *Source(script, options).lines])
+            shown = set(script_of(call, script, sharing=False)[-_MOST_SHOWN:])  # each call with the origins of its ids
+            likely = sorted(script, key=lambda old: (bool(old.sent & call.sent), any(old.new.values())))
+            for more in (script_of(old, script, sharing=False) for old in reversed(likely[-5 * _MOST_SHOWN :])):
+                shown.update(more if len(shown.union(more)) <= _MOST_SHOWN else ())
+            lines = Source([old for old in script if old in shown], options).lines
+            if left_out := len({*script, *(old for old in earlier if old.known & call.known)} - shown):
+                lines.insert(0, f"# Left out: {left_out} earlier calls that may matter. The seed repeats them all.")
+            yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *lines])
 
     def gaps(self, methods: list[Method]) -> Iterator[str]:
         for method in methods:
@@ -215,4 +260,4 @@ class _Check:
             if "OK" not in statuses:
                 yield f"{method.path[1:]} never answered OK: {', '.join(sorted(statuses))}"
             if not issubclass(method.request_type, betterproto.Message):
-                yield f"{method.path[1:]} got only empty requests: their class is not betterproto's"
+                yield f"{method.path[1:]} got only empty requests and known requests: their class is not betterproto's"
