@@ -7,7 +7,7 @@ import shlex
 import pytest
 
 from orbit_lite.cli.main import main
-from orbit_lite.rpc import ServerApp
+from orbit_lite.rpc import Server, ServerApp
 from orbit_lite.testing import check_services
 from tests.docs.test_pages import _BLOCK, NEEDS, PAGES, ROOT
 
@@ -52,18 +52,26 @@ def load(code):
     return names
 
 
+@pytest.fixture
+async def upstream():
+    """A server without methods, for the services that call another service."""
+    async with Server([]) as server:
+        await server.start("127.0.0.1", 0)
+        yield server
+
+
 @pytest.mark.parametrize(("page", "code"), list(programs_with_services()))
-async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, page, code):
+async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, upstream, page, code):
     monkeypatch.setenv("TOKEN", "sesame")
     monkeypatch.setenv("DATABASE_URL", "sqlite:///visits.db")
     generate_imported_packages(reader, page, code)
-    names = load(code)
+    names = load(code.replace("50052", str(upstream.port)))
     app = names.get("app")
     # The clock's endless stream uses up its timeout.
     options = {"metadata": {"authorization": "Bearer sesame"}, "timeout": 2 if "Clock" in names else 60}
     if inspect.isasyncgenfunction(app):
         async for opened in app():
-            await check_services(opened, **options)
+            await check_services(opened if isinstance(opened, ServerApp | list) else [opened], **options)
     else:
         await check_services(app if isinstance(app, ServerApp) else [names[SERVICE.search(code)[1]]()], **options)
 
