@@ -9,10 +9,12 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from contextlib import ExitStack
 from importlib import metadata
 from pathlib import Path
 
 import orbit_lite
+from orbit_lite.testing._ports import reserve
 
 README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 
@@ -22,7 +24,11 @@ def example(heading):
 
 
 def run(program):
-    return subprocess.check_output([sys.executable, "-I", "-c", program], text=True).split()
+    """Run an example on free ports: any connection of another process may hold one of its own ports."""
+    with ExitStack() as held:
+        ports = {shown: held.enter_context(reserve()).port for shown in range(50051, 50060)}
+        program = re.sub(r"\b5005[1-9]\b", lambda shown: str(ports[int(shown[0])]), program)
+        return subprocess.check_output([sys.executable, "-I", "-c", program], text=True).split()
 
 
 def check_without_extras():
