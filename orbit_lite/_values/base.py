@@ -78,14 +78,16 @@ class Run:
             one.
         keeps_notes: The value is the result of a workflow step. Like an argument, it keeps time zones and deques'
             `maxlen`.
-        has_protobuf_json: The value's messages are known to be protobuf's JSON, although it has no stamp.
+        has_protobuf_json: The value's Structs are known to be protobuf's JSON, although it has no stamp. False if the
+            value has lost its stamp, so that the lack of a stamp proves nothing.
     """
 
     stamp: str | None = None
     state: object = None
     upgraded: object = None
     as_saved: dict[int, tuple[object, str]] | None = None
-    is_checking = is_read_back = is_new = keeps_notes = has_protobuf_json = False
+    is_checking = is_read_back = is_new = keeps_notes = False
+    has_protobuf_json: bool | None = None
     doubts: tuple[str, ...] = ()
 
     def __init__(self, use: Use, is_verbatim: bool = False) -> None:

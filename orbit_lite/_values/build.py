@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum
-from functools import cache, lru_cache, partial
+from functools import cache, lru_cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeVar, Union, get_args, get_origin
 
@@ -74,6 +74,8 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
     words = [word for word in sorted(builder.words, key=builder.words.__getitem__) if word not in builder.tagged]
     types = cut("-".join(words[kind == "state" :]), _LONGEST_STAMP)
     own = owners[0] if kind != "value" and is_record(converter.cls) and not is_message(converter.cls) else None
+    # A union of messages has no stamp. It had a stamp if release 0.9.0 saved a Struct in it as a dataclass.
+    has_unstamped_messages = builder.has_messages and not types
 
     def stamp() -> str:
         counts = ""
@@ -108,6 +110,8 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         Most values were written by the current classes, and a fast converter reads them. The slower converter, which
         adapts old values, is only a fallback.
         """
+        if has_unstamped_messages and run.stamp in (None, BLANK) and run.has_protobuf_json is None:
+            run.has_protobuf_json = True
         try:
             if is_unchanged(run):
                 made = load_unchanged(value, run)
@@ -147,6 +151,7 @@ class Builder:
     def __init__(self, *, is_adapting: bool = False) -> None:
         self.is_adapting, self.is_exact = is_adapting, True
         self.has_hooks = self.has_maps = self.has_migrations = self.is_mixed = self._is_pydantic = False
+        self.has_messages = False
         self.owners: list[Owners] = []
         self.field, self._depth = "", 0
         self.words: dict[str, int] = {}
@@ -287,8 +292,14 @@ class Builder:
     def _message(self, cls: type) -> Converter:
         from orbit_lite._values.messages.converter import of_message  # noqa: PLC0415  # it loads betterproto
 
+        self.has_messages = True
         self.owners.append(owners_of(cls))
-        return of_message(cls, partial(_as_dataclass, cls), is_adapting=self.is_adapting)
+
+        def build_dataclass() -> tuple[Load, set[str]]:
+            load, words = _as_dataclass(cls)
+            return load, words - self.words.keys()  # a dataclass may have the name and the fields of a message
+
+        return of_message(cls, build_dataclass, is_adapting=self.is_adapting)
 
     def _dataclass(self, annotation: Any, cls: Any) -> Converter:
         """Return the converter of a dataclass or of an attrs class."""

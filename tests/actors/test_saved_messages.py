@@ -1,6 +1,8 @@
 """Saved protobuf messages follow the changes of their classes, and open in the forms of release 0.9.0."""
 
+import gc
 import json
+import weakref
 from dataclasses import dataclass, make_dataclass, replace
 from datetime import datetime
 
@@ -156,7 +158,9 @@ def test_the_spelling_that_is_not_the_default_counts(saved, order):
 )
 async def test_the_check_lists_a_doubtful_record_and_an_operator_repairs_it(saved, shown):
     record, findings = record_of({"order": saved, "visits": 4}, DATACLASS), []
-    await Check([SavedCart], (), findings.append).add(Change(AddressableReference.of("SavedCart", "a"), 1, 0, 1, state=record))
+    await Check([SavedCart], (), findings.append).add(
+        Change(AddressableReference.of("SavedCart", "a"), 1, 0, 1, state=record)
+    )
     [finding] = findings
     assert not finding.is_warning
     assert [text for text in shown if text not in finding.problem] == []
@@ -178,6 +182,41 @@ def test_only_a_struct_with_two_readings_needs_a_stamp():
     # The stamps that the manual tells operators to add.
     assert form.load(both, "it", stamp="xZbP").body.to_dict() == {}
     assert form.load(both, "it", stamp="json").body.to_dict() == {"fields": {}}
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_dataclass_may_have_the_name_and_a_field_of_its_message(is_changed):
+    @message("saved.Invoice")
+    class Invoice(NullableMessage):
+        cents: int = field(1, "int64", empty=0)
+        due: datetime | None = field(2, "message", optional=True)
+
+    fields = [("sent", Invoice | None, None), ("due", datetime | None, None)]
+    writer = make_dataclass("Invoice", fields)
+    reader = make_dataclass("Invoice", fields[:1]) if is_changed else writer
+    assert states_of(reader).load(states_of(writer).dump(writer(Invoice(5)))).sent == Invoice(5)
+
+
+def test_a_struct_in_a_union_comes_back_although_a_union_has_no_stamp():
+    order = Order(body=Struct({"fields": {}}))
+    form, holder = form_of(Line | Order), make_dataclass("Last", [("seen", Line | Order | None, None)])
+    assert form.load(form.dump(order, "it"), "it", stamp=form.stamp()) == order
+    assert states_of(holder).load(states_of(holder).dump(holder(order))).seen == order
+
+
+def test_both_spellings_open_after_a_message_has_gained_a_struct():
+    record = record_of({"order": {"post_box": 3, "postBox": 3}}, word_for("Cart.order", "Order"))
+    assert states_of(Cart).load(record) == Cart(Order(post_box=3))
+
+
+@pytest.mark.parametrize("saved", [{"itemName": "tea"}, {"item_name": "", "itemName": "tea"}])
+def test_an_active_actor_does_not_hold_a_message_that_has_left_its_state(saved):
+    codec = StateCodec(states_of(make_dataclass("Last", [("line", Line | None, None)])))
+    state, _ = codec.begin(record_of({"line": saved}), None)
+    line = weakref.ref(state.line)
+    state.line = None
+    gc.collect()
+    assert line() is None
 
 
 def test_a_whole_state_becomes_bytes_unless_that_would_lose_a_removed_field():
@@ -219,6 +258,31 @@ def test_each_upgrade_of_a_whole_state_runs_once():
 def test_an_upgrade_does_not_overwrite_a_field_that_the_bytes_have_renamed():
     with pytest.raises(SerializationError, match="ask `if 'old_name' in fields`"):
         states_of(Line, rename).load(bytes(TEA))
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_upgrade_is_not_told_that_a_removed_field_has_no_value(is_nested):
+    def convert(fields):
+        line = fields["lines"][0] if is_nested else fields
+        if "dollars" in line:
+            line["unit_cents"] = 100 * line.pop("dollars")
+
+    def load(line):
+        saved = Order([line]) if is_nested else line
+        assert states_of(type(saved), convert).load(bytes(saved)) == saved
+
+    load(TEA)
+    with pytest.raises(SerializationError, match="keep that field in the schema"):
+        load(Line.FromString(b"\x18\x03"))
+
+
+def test_an_upgrade_deletes_and_enters_fields_that_have_their_defaults():
+    def adopt(fields):
+        del fields["name"]
+        assert fields.get("parent", None) is None
+        fields["parent"]["name"] += "oak"
+
+    assert states_of(Tree, adopt).load(b"") == Tree(parent=Tree(name="oak"))
 
 
 @pytest.mark.parametrize("saved", [{"old_name": "tea", "unit_cents": 5}, {"oldName": "tea", "unitCents": "5"}])

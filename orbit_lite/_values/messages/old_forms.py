@@ -15,6 +15,7 @@ also names the types of its fields.
 from __future__ import annotations
 
 from collections.abc import Callable, Set
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -23,10 +24,10 @@ import betterproto.lib.google.protobuf as pb
 from orbit_lite._values.base import Load, Run, Trial, placed
 from orbit_lite._values.changes.stamps import BLANK, word_for
 from orbit_lite._values.changes.unknown import UNKNOWN
-from orbit_lite._values.messages.protobuf_json import fields_by_name, is_well_known, load_message
+from orbit_lite._values.messages.protobuf_json import fields_by_name, is_well_known, load_exactly, load_message
 from orbit_lite._values.notes import parts_of
 from orbit_lite._values.plain import Misfit
-from orbit_lite.codec._json.messages import origin_of
+from orbit_lite.codec._json.messages import JsonError, origin_of
 from orbit_lite.codec.binary import encode
 from orbit_lite.codec.plan import is_sent, plan_of, raw_state
 from orbit_lite.errors import ConfigurationError, quote
@@ -35,7 +36,7 @@ from orbit_lite.errors import ConfigurationError, quote
 _STRUCT = word_for("Struct.fields", "Value")
 _ADVICE = "The value stays saved; see 'Repair a doubtful message' in the guide on upgrades"
 
-#: Builds the reader of a message class as a dataclass. Also returns the words that its fields give to a stamp.
+#: Builds the reader of a message class as a dataclass. Also returns the words that only its fields give to a stamp.
 BuildDataclass = Callable[[], tuple[Load, Set[str]]]
 
 
@@ -47,6 +48,7 @@ class SavedForms:
     """Reads the saved messages of one class, in whichever form they are."""
 
     def __init__(self, cls: type, build_dataclass: BuildDataclass) -> None:
+        self._cls = cls
         self._load_protobuf = partial(load_message, cls)
         self._build_dataclass = build_dataclass
 
@@ -67,22 +69,41 @@ class SavedForms:
         words = (run.stamp or BLANK).split("-")
         dataclass_words = self._dataclass[1]
         if not dataclass_words.isdisjoint(words):
-            return self._load_dataclass(value, run)
-        has_struct = _STRUCT in dataclass_words
-        if run.has_protobuf_json or (has_struct and BLANK not in words):
-            return self._load_protobuf(value, run)
-        as_protobuf = Trial.of(self._load_protobuf, value, run)
-        if as_protobuf.error is None and not (has_struct and _has_key_of_struct(value)):
-            return as_protobuf.accept(run)
-        as_dataclass = Trial.of(self._load_dataclass, value, run)
-        if as_dataclass.error is not None:
-            return (as_dataclass if isinstance(as_dataclass.error, _TwoReadings) else as_protobuf).accept(run)
-        if as_protobuf.error is not None:
-            return as_dataclass.accept(run)
-        if encode(as_protobuf.made) != encode(as_dataclass.made):
+            if _STRUCT in words or BLANK in words:
+                return self._load_dataclass(value, run)
+            # The word may also come from a dataclass that had the message's name.
+            return _either(self._load_dataclass, self._load_protobuf, value, run)
+        if _STRUCT in dataclass_words and BLANK in words and not run.has_protobuf_json and _has_key_of_struct(value):
+            self._refuse_two_readings(value, run)
+        with suppress(JsonError):
+            return load_exactly(self._cls, value)
+        return _either(self._load_protobuf, self._load_dataclass, value, run)
+
+    def _refuse_two_readings(self, value: Any, run: Run) -> None:
+        as_protobuf = _try(self._load_protobuf, value, run)
+        as_dataclass = _try(self._load_dataclass, value, run)
+        if isinstance(as_dataclass.error, _TwoReadings):
+            raise as_dataclass.error
+        if not (as_protobuf.error or as_dataclass.error) and encode(as_protobuf.made) != encode(as_dataclass.made):
             problem = "has a Struct with a key `fields`, or a Struct that release 0.9.0 saved, and no stamp says which"
             raise _TwoReadings(f"{problem}. {_ADVICE}")
-        return as_protobuf.accept(run)
+
+
+def _try(load: Load, value: Any, run: Run) -> Trial:
+    """Return a trial that `run` does not cache, since a state's `run` lives as long as its actor is active."""
+    Trial.of(load, value, run)
+    return run.trials.pop((load, id(value)))
+
+
+def _either(likely: Load, other: Load, value: Any, run: Run) -> Any:
+    """Read JSON in the likely form, or else in the other form. If neither fits, raise the likely form's error."""
+    trials = []
+    for load in (likely, other):
+        trial = _try(load, value, run)
+        if trial.error is None or isinstance(trial.error, _TwoReadings):
+            return trial.accept(run)
+        trials.append(trial)
+    return trials[0].accept(run)
 
 
 def _has_key_of_struct(value: Any) -> bool:

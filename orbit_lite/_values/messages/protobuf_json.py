@@ -35,17 +35,22 @@ def dump_message(message: Any, run: Run) -> Any:
     except JsonError:
         rest = deepcopy(message)
         _clear_literal_parts(rest)
-        written = _visit(message, _CODEC.to_json(rest), lambda part, value: _literal_form(part) or value)
-    return _visit(message, written, partial(_restore_unknown, run)) if run.unknown else written
+        written = visit(message, _CODEC.to_json(rest), lambda part, value: _literal_form(part) or value)
+    return visit(message, written, partial(_restore_unknown, run)) if run.unknown else written
+
+
+def load_exactly(cls: type, value: Any) -> Any:
+    """Return the message for JSON that has no unknown field and no literal part. Raises JsonError for other JSON."""
+    return _CODEC.from_json(cls, value)
 
 
 def load_message(cls: type, value: Any, run: Run) -> Any:
     """Return the message for JSON. Only saved JSON may have fields that the class lacks. Raises SerializationError."""
     try:
-        return _CODEC.from_json(cls, value)
+        return load_exactly(cls, value)
     except JsonError:
-        message = _CODEC.from_json(cls, _readable(cls, value, run))
-    _visit(message, value, partial(_complete, run))
+        message = load_exactly(cls, _readable(cls, value, run))
+    visit(message, value, partial(_complete, run))
     return message
 
 
@@ -87,13 +92,13 @@ def _sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | 
         yield None, value
 
 
-def _visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
+def visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
     """Replace the JSON of each sub-message in place by `replace(sub_message, json)`. Return the same for `message`."""
     fields = fields_by_name(message.__class__)
     for name in fields.keys() & value.keys() if isinstance(value, dict) else ():
         for key, part in _sub_messages(message, fields[name]):
             holder, place = (value, name) if key is None else (value[name], key)
-            holder[place] = _visit(part, holder[place], replace)
+            holder[place] = visit(part, holder[place], replace)
     return replace(message, value)
 
 

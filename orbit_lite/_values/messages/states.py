@@ -11,9 +11,9 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._values.base import RESULT, STATE, Run
-from orbit_lite._values.messages.protobuf_json import dump_message, fields_by_name, load_message
-from orbit_lite._values.messages.upgrades import DecodedFields, fields_for_upgrades
+from orbit_lite._values.base import RESULT, Run
+from orbit_lite._values.messages.protobuf_json import fields_by_name, load_message
+from orbit_lite._values.messages.upgrades import decoded_fields
 from orbit_lite._values.record import Upgrade, upgraded
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.plan import is_sent, plan_of, raw_state
@@ -55,7 +55,7 @@ class MessageStates:
         message = decode(self.cls, record if count is None else record[count.end() :])
         if not upgrades:
             return message
-        before = fields_for_upgrades(self.cls, dump_message(message, Run(STATE)), DecodedFields)
+        before = decoded_fields(message)
         after = deepcopy(before)
         for upgrade in upgrades:
             after = upgraded(after, upgrade, fields_by_name(self.cls))

@@ -8,7 +8,8 @@ from typing import Any
 
 from betterproto.casing import safe_snake_case
 
-from orbit_lite._values.messages.protobuf_json import fields_by_name, is_well_known, map_items
+from orbit_lite._values.base import STATE, Run
+from orbit_lite._values.messages.protobuf_json import dump_message, fields_by_name, is_well_known, map_items, visit
 from orbit_lite.codec.plan import FieldPlan, Label
 from orbit_lite.codec.scalars import SCALARS
 
@@ -22,6 +23,8 @@ class Fields(dict[str, Any]):
         field = fields_by_name(self.cls)[name]
         if field.label in (Label.REPEATED, Label.MAP):
             return self.setdefault(name, [] if field.label is Label.REPEATED else {})
+        if field.label is Label.IMPLICIT and field.kind == "message" and not is_well_known(field.cls):
+            return self.setdefault(name, fields_for_upgrades(field.cls, {}, type(self)))
         if field.label is not Label.IMPLICIT or field.kind not in SCALARS:
             return None
         return "" if field.kind == "bytes" else SCALARS[field.kind].default
@@ -29,24 +32,53 @@ class Fields(dict[str, Any]):
     def pop(self, name: str, /, *default: Any) -> Any:
         return super().pop(name, *(default or [self[name]]))
 
+    def __delitem__(self, name: str) -> None:
+        super().pop(name, None)
+
 
 class DecodedFields(Fields):
     """The fields of a message that was saved as bytes, which keep no earlier names.
 
     `fields["new"] = fields.pop("old", "")` would overwrite the value of a renamed field. So asking for a name that the
     class lacks is an error, even with a default.
+
+    Attributes:
+        has_unknown: The bytes have a field that the class lacks. It may have had any name, so `in` cannot answer.
     """
 
+    has_unknown = False
+
+    def _check(self, name: object) -> None:
+        if name not in fields_by_name(self.cls) and not super().__contains__(name):
+            advice = "" if self.has_unknown else f"; if it was only renamed, ask `if {name!r} in fields`"
+            raise LookupError(f"to read {name!r} from a message's bytes, keep that field in the schema{advice}")
+
     def __missing__(self, name: str) -> Any:
-        if name not in fields_by_name(self.cls):
-            raise LookupError(f"a message's bytes have only the names of today's class: ask `if {name!r} in fields`")
+        self._check(name)
         return super().__missing__(name)
 
+    def __contains__(self, name: object) -> bool:
+        if self.has_unknown:
+            self._check(name)
+        return super().__contains__(name)
+
     def get(self, name: str, /, *default: Any) -> Any:
-        return super().get(name, *(*default, self[name])[:1])
+        self._check(name)
+        return super().get(name, *default) if default else self[name]
 
     def pop(self, name: str, /, *default: Any) -> Any:
         return super().pop(name, self.get(name, *default))
+
+
+def decoded_fields(message: Any) -> Any:
+    """Return the fields that an upgrade gets for a message that was saved as bytes."""
+
+    def mark(part: Any, fields: Any) -> Any:
+        if isinstance(fields, DecodedFields):
+            fields.has_unknown = bool(part._unknown_fields)
+        return fields
+
+    return visit(message, fields_for_upgrades(type(message), dump_message(message, Run(STATE)), DecodedFields), mark)
 
 
 def fields_for_upgrades(cls: Any, value: Any, kind: type[Fields] = Fields) -> Any:
