@@ -3,7 +3,7 @@
 import math
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
@@ -145,7 +145,7 @@ class Requests:
         for word, value in sorted(call.sent, key=repr):  # `name` is a shelf's for one method, and a book's for another
             self._accepted[call.method, word] += [pool for pool in self._issued[word].values() if value in pool]
 
-    def draw(self, methods: list[Method], examples: int) -> Iterator[tuple[str, Method, list[Any]]]:
+    def draw(self, methods: list[Method], examples: int, done: Container[Method]) -> Iterator[tuple[str, Method, Any]]:
         """Yield the stage, the method and the requests of each call. The first stage, "", is not to be varied."""
         for method in reversed(methods):  # readers are mostly declared last, and shall meet an empty service
             self._method = method
@@ -159,11 +159,11 @@ class Requests:
                 yield f"known {number}", method, [message]
         drawable = [method for method in methods if issubclass(method.request_type, betterproto.Message)]
         order = self._random.sample(drawable * examples, len(drawable) * examples)
-        for stage in range(5):
+        for stage in range(20 if self._known else 5):  # the further rounds are for methods that are not `done`
             yield from (("drawn 3", method, late) for method in waiting if stage == 4 for late in waiting[method])
-            for method in order[stage::5]:
+            for method in (method for method in order[stage % 5 :: 5] if stage < 5 or method not in done):
                 self._method = method
-                self._is_plain = self._random.random() < 0.9 - stage / 6  # first reach the work, then strain it
+                self._is_plain = self._random.random() < 0.9 - stage % 5 / 6  # first reach the work, then strain it
                 self._density = self._random.choice([0, 0.5, 1]) if self._is_plain else 0.8
                 count = self._random.randint(1, 4) if method.client_streaming else 1
                 depth = 4 if self._is_plain else self._random.choice([0, 4, 4])  # 0 draws from `protos`

@@ -116,7 +116,7 @@ class _Check:
     async def explore(self, methods: list[Method], examples: int) -> None:
         budgets = dict.fromkeys(methods, _VARYING_CALLS * examples)
         varied: defaultdict[Method, set[object]] = defaultdict(set)
-        for stage, method, requests in self._requests.draw(methods, examples):
+        for stage, method, requests in self._requests.draw(methods, examples, done=varied):
             pending = [await self._call(method, requests)]
             for call in pending:
                 # A reply with a further field shows that the request has reached further work.
@@ -138,7 +138,8 @@ class _Check:
             if len(self._calls) + 2 > end or (await self._replay([*setup, call], fresh)).status == "OK":
                 break
         for requests in islice(self._requests.vary(call), (end - len(self._calls)) // (len(setup) + 1)):
-            await self._replay([*setup, replace(call, requests=requests)], fresh)
+            if call.method.server_streaming or not self._timeouts[call.method]:  # shrinking needs the further hangs
+                await self._replay([*setup, replace(call, requests=requests)], fresh)
         return self._calls[end - most :]
 
     async def _replay(self, script: list[Call], fresh: list[Name]) -> Call:
@@ -226,15 +227,14 @@ class _Check:
     def _variants(self, call: Call) -> Iterator[tuple[list[Call], list[Name]]]:
         """Yield each simpler script with the names that shall get unused values, and then without any."""
         whole = script_of(call, self._calls)
-        least = script_of(call, whole, sharing=False)
+        least = script_of(call, whole, sharing=False) if call.status != "no answer" else [call]  # hangs are dear
         used = [name for step in whole for name in step.sent - step.known if step is not call or str(name[1]).isalnum()]
         short = ([step for step in whole if step in least or step is other] for other in reversed(whole))
         for script in filter(None, chain(short if len(whole) > len(least) else (), simpler(whole))):
             yield from ((script, used), (script, []))
 
     def _size(self, call: Call) -> tuple[int, int]:
-        script = script_of(call, self._calls)
-        return len(script), sum(len(repr(step.requests)) for step in script)
+        return len(script := script_of(call, self._calls)), sum(len(repr(step.requests)) for step in script)
 
     def findings(self) -> Iterator[str]:
         first_calls = {call.fault: call for call in reversed(self._calls) if call.fault}
@@ -250,7 +250,9 @@ class _Check:
             for more in (script_of(old, script, sharing=False) for old in reversed(likely[-5 * _MOST_SHOWN :])):
                 shown.update(more if len(shown.union(more)) <= _MOST_SHOWN else ())
             lines = Source([old for old in script if old in shown], options).lines
-            if left_out := len({*script, *(old for old in earlier if old.known & call.known)} - shown):
+            if left_out := len(
+                {*script, *(old for old in earlier for step in shown if old.known & step.known)} - shown
+            ):
                 lines.insert(0, f"# Left out: {left_out} earlier calls that may matter. The seed repeats them all.")
             yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *lines])
 

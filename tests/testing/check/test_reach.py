@@ -57,22 +57,28 @@ def service_with(work, request_type=HealthCheckRequest):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("number", range(7001, 7006))
+@pytest.mark.parametrize("number", range(7001, 7007))
 async def test_one_known_resource_leads_to_every_method_and_fault(open_library, number):
     library = open_library(*FAULTS)
     with pytest.raises(AssertionError) as raised:
         await check_services([library], known=[library.shelf], seed=number, timeout=60)
     assert "never answered OK" not in str(raised.value)
     found = set()
+    repeated = 0
     for finding in str(raised.value).split("\n\n")[1:]:
         headline, code = finding.split("\n", 1)
         kind, file, line = re.match(r"(\w+) at (.+?):(\d+)", headline).groups()
         found.add(linecache.getline(file, int(line)).split()[-1])
         assert code.count("(channel)") <= 40
-        if "# Left out" not in code:
-            assert kind in (await error_of_pasted(code, open_library(*FAULTS))).message
+        try:
+            repeats = kind in (await error_of_pasted(code, open_library(*FAULTS))).message
+        except (IndexError, pytest.fail.Exception):  # a page is empty without the calls that were left out
+            repeats = False
+        assert repeats or "# Left out" in code
+        repeated += repeats
     assert found == FAULTS
     assert len(found) == 8
+    assert repeated >= 4
 
 
 @pytest.mark.slow
