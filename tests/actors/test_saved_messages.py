@@ -276,6 +276,18 @@ def test_an_upgrade_is_not_told_that_a_removed_field_has_no_value(is_nested):
         load(Line.FromString(b"\x18\x03"))
 
 
+def test_an_upgrade_keeps_the_removed_fields_of_the_sub_messages_that_it_changes():
+    def order_of(cents):
+        line = Line.FromString(bytes(Line("tea", cents)) + b"\x18\x03")
+        return bytes(Order([line], {7: line}))
+
+    def double_all(fields):
+        for line in (*fields["lines"], *fields["by_shelf"].values()):
+            double(line)
+
+    assert bytes(states_of(Order, double_all).load(order_of(5))) == order_of(10)
+
+
 def test_an_upgrade_deletes_and_enters_fields_that_have_their_defaults():
     def adopt(fields):
         del fields["name"]

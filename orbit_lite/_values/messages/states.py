@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from orbit_lite._values.base import RESULT, Run
-from orbit_lite._values.messages.protobuf_json import fields_by_name, load_message
-from orbit_lite._values.messages.upgrades import decoded_fields
+from orbit_lite._values.messages.protobuf_json import fields_by_name, load_message, visit
+from orbit_lite._values.messages.upgrades import decoded_fields, restore_unknown
 from orbit_lite._values.record import Upgrade, upgraded
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.plan import is_sent, plan_of, raw_state
@@ -60,6 +60,7 @@ class MessageStates:
         for upgrade in upgrades:
             after = upgraded(after, upgrade, fields_by_name(self.cls))
         changed = load_message(self.cls, after, Run(RESULT))
+        visit(changed, after, restore_unknown)
         # JSON has no room for the fields that a class lacks, so all that is unchanged comes from the bytes.
         raw_state(changed)["_unknown_fields"] = message._unknown_fields
         for field in plan_of(self.cls).fields:

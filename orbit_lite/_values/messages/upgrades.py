@@ -10,7 +10,7 @@ from betterproto.casing import safe_snake_case
 
 from orbit_lite._values.base import STATE, Run
 from orbit_lite._values.messages.protobuf_json import dump_message, fields_by_name, is_well_known, map_items, visit
-from orbit_lite.codec.plan import FieldPlan, Label
+from orbit_lite.codec.plan import FieldPlan, Label, raw_state
 from orbit_lite.codec.scalars import SCALARS
 
 
@@ -43,14 +43,14 @@ class DecodedFields(Fields):
     class lacks is an error, even with a default.
 
     Attributes:
-        has_unknown: The bytes have a field that the class lacks. It may have had any name, so `in` cannot answer.
+        unknown: The bytes of the fields that the class lacks. They may have had any name, so `in` cannot answer.
     """
 
-    has_unknown = False
+    unknown = b""
 
     def _check(self, name: object) -> None:
         if name not in fields_by_name(self.cls) and not super().__contains__(name):
-            advice = "" if self.has_unknown else f"; if it was only renamed, ask `if {name!r} in fields`"
+            advice = "" if self.unknown else f"; if it was only renamed, ask `if {name!r} in fields`"
             raise LookupError(f"to read {name!r} from a message's bytes, keep that field in the schema{advice}")
 
     def __missing__(self, name: str) -> Any:
@@ -58,7 +58,7 @@ class DecodedFields(Fields):
         return super().__missing__(name)
 
     def __contains__(self, name: object) -> bool:
-        if self.has_unknown:
+        if self.unknown:
             self._check(name)
         return super().__contains__(name)
 
@@ -75,10 +75,17 @@ def decoded_fields(message: Any) -> Any:
 
     def mark(part: Any, fields: Any) -> Any:
         if isinstance(fields, DecodedFields):
-            fields.has_unknown = bool(part._unknown_fields)
+            fields.unknown = part._unknown_fields
         return fields
 
     return visit(message, fields_for_upgrades(type(message), dump_message(message, Run(STATE)), DecodedFields), mark)
+
+
+def restore_unknown(message: Any, fields: Any) -> Any:
+    """Give a message the unknown bytes of the upgraded `fields` from which it was loaded. Return `fields`."""
+    if isinstance(fields, DecodedFields) and fields.unknown:
+        raw_state(message)["_unknown_fields"] = fields.unknown
+    return fields
 
 
 def fields_for_upgrades(cls: Any, value: Any, kind: type[Fields] = Fields) -> Any:
