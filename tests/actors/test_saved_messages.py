@@ -316,6 +316,14 @@ def test_the_upgrades_of_a_collection_convert_each_form_there_and_elsewhere(save
     assert form.load(form.dump(item, "it"), "it", stamp=form.stamp()) == item
 
 
+def test_an_upgrade_may_move_a_removed_int64_but_not_compute_with_its_text():
+    record = record_of({"oldDimes": "5"})
+    assert states_of(Line, lambda fields: {"unit_cents": fields["old_dimes"]}).load(record) == Line("", 5)
+    assert states_of(Line, lambda fields: {"item_name": fields["old_dimes"]}).load(record) == Line("5")
+    with pytest.raises(SerializationError, match="keep the field in the schema"):
+        states_of(Line, lambda fields: {"unit_cents": fields["old_dimes"] * 10}).load(record)
+
+
 # ---------------------------------------------------------------- queries and steps
 
 

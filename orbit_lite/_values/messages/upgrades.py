@@ -70,6 +70,20 @@ class DecodedFields(Fields):
         return super().pop(name, self.get(name, *default))
 
 
+class _Digits(str):
+    """The digits in a field that the class lacks. Protobuf's JSON writes a string and an int64 alike."""
+
+    __slots__ = ()
+
+    def __mul__(self, _: object) -> str:
+        raise TypeError(f"{self!r} may be a text or a number: keep the field in the schema, or use `int` or `str`")
+
+    __rmul__ = __mul__
+
+    def __add__(self, other: str) -> str:
+        return self * other if isinstance(other, _Digits) else str(self) + other
+
+
 def decoded_fields(message: Any) -> Any:
     """Return the fields that an upgrade gets for a message that was saved as bytes."""
 
@@ -99,8 +113,10 @@ def fields_for_upgrades(cls: Any, value: Any, kind: type[Fields] = Fields) -> An
         name = safe_snake_case(saved_name) if field is None else field.name
         if saved_name == cls.__name__ or dict.get(fields, name):  # a union's tag, or a field that has two values
             fields[saved_name] = item
+        elif field is None:
+            fields[name] = _Digits(item) if type(item) is str and item.removeprefix("-").isdecimal() else item
         else:
-            fields[name] = item if field is None else map_items(field, item, partial(_plain_item, field, kind))
+            fields[name] = map_items(field, item, partial(_plain_item, field, kind))
     return fields
 
 
