@@ -250,10 +250,8 @@ class _Check:
             for more in (script_of(old, script, sharing=False) for old in reversed(likely[-5 * _MOST_SHOWN :])):
                 shown.update(more if len(shown.union(more)) <= _MOST_SHOWN else ())
             lines = Source([old for old in script if old in shown], options).lines
-            if left_out := len(
-                {*script, *(old for old in earlier for step in shown if old.known & step.known)} - shown
-            ):
-                lines.insert(0, f"# Left out: {left_out} earlier calls that may matter. The seed repeats them all.")
+            if cut := len({old for old in earlier for new in shown if old.known & new.known}.union(script) - shown):
+                lines.insert(0, f"# Left out: {cut} earlier calls that may matter. The seed repeats them all.")
             yield "\n    ".join([f"{fault}: {call.detail}" if call.detail else fault, *lines])
 
     def gaps(self, methods: list[Method]) -> Iterator[str]:
