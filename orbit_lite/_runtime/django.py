@@ -59,7 +59,8 @@ def _for_each_connection(action: Callable[[Any], None]) -> None:
 
 def close_stale_connections() -> None:
     """Close this thread's connections that are broken or too old, and empty their query logs."""
-    _for_each_connection(lambda connection: connection.close_if_unusable_or_obsolete())
+    if "django.db" in sys.modules:  # spares each call of other programs the further checks
+        _for_each_connection(lambda connection: connection.close_if_unusable_or_obsolete())
 
 
 def close_connections() -> None:
