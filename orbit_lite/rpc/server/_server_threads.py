@@ -102,7 +102,7 @@ class ServerThreads:
         if self.pool(call.method.path).withdraw(job):
             # A client mostly cancels at its deadline, just before the server would.
             if call.deadline is not None and (call.is_abandoned or call.status is Status.DEADLINE_EXCEEDED):
-                self._warn("calls expire while they wait; set max_thread_wait well below the callers' timeout")
+                self._warn("waiting calls expire or leave; set max_thread_wait well below the callers' timeout")
         elif not call.has_ended and running_loop() is job.loop is call.stream.loop:  # else nothing would give it up
             if call.is_over:
                 call.expires = None  # a second cancellation could only hit the clean-up of the interceptors
