@@ -224,7 +224,11 @@ def _bare(value: str | float) -> str:
 
 
 def _compact(record: logging.LogRecord, error: BaseException) -> str:
-    text = _shown(record, f"{type(error).__name__}: {error}".removesuffix(": "))
+    try:
+        message = str(error)
+    except Exception:  # noqa: BLE001  # the record must not be lost with the exception's text
+        message = "<exception str() failed>"
+    text = _shown(record, f"{type(error).__name__}: {message}".removesuffix(": "))
     frames = traceback.extract_tb(_begin(error.__traceback__))[::-1]
     places = " < ".join(f"{PurePath(frame.filename).name}:{frame.lineno} {frame.name}" for frame in frames[:20])
     return f"{text} @ {quote(places, _LONGEST)}" if places else text
