@@ -38,7 +38,7 @@ class Buggy(Probe):
                     await supplier.start("127.0.0.1", 0)
                     async with Channel("127.0.0.1", supplier.port) as channel:
                         await channel.connect()
-                        await in_thread(asyncio.run)(HealthStub(channel).check(HealthCheckRequest()))
+                        await in_thread(lambda: asyncio.run(HealthStub(channel).check(HealthCheckRequest())))()
             case "two replies":
                 await stream.send_message(Note())
                 await stream.send_message(Note())
