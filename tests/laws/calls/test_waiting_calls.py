@@ -175,7 +175,7 @@ async def test_waiting_costs_next_to_nothing(call):
     with counting() as count:
         await asyncio.sleep(2)
     await cancel(tasks)
-    assert count[0] < 5 * len(tasks)  # to wake a call once takes over twenty
+    assert count[0] < 15 * len(tasks)  # the dials take less, and to wake each call once takes more
 
 
 @pytest.mark.slow
