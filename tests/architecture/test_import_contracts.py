@@ -257,6 +257,7 @@ SHELLS = {
     "orbit_lite.raft.transfer",
     "orbit_lite.rpc._decisions",
     "orbit_lite.rpc.client._names",
+    "orbit_lite.rpc.client._outage",
     "orbit_lite.rpc.client._proxy",
     "orbit_lite.rpc.client._call_methods",
     "orbit_lite.rpc.client._calls.attempts",
