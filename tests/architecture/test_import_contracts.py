@@ -255,6 +255,8 @@ SHELLS = {
     "orbit_lite.raft.store_thread",
     "orbit_lite.raft._streams",
     "orbit_lite.raft.transfer",
+    "orbit_lite.raft._members.voter_stores",
+    "orbit_lite.raft._waiting",
     "orbit_lite.rpc._decisions",
     "orbit_lite.rpc.client._names",
     "orbit_lite.rpc.client._outage",

@@ -17,6 +17,7 @@ import betterproto.lib.google.protobuf as pb
 
 from orbit_lite._values.base import STATE, Gap, Run
 from orbit_lite._values.changes.unknown import keep, with_unknown
+from orbit_lite._values.fields import is_message
 from orbit_lite.codec._json.messages import WELL_KNOWN, JsonError, known_class, origin_of
 from orbit_lite.codec.plan import FieldPlan, Label, is_sent, json_name, plan_of, raw_state
 from orbit_lite.converters.protobuf import ProtobufCodec
@@ -94,7 +95,8 @@ def _sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | 
 
 def visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
     """Replace the JSON of each sub-message in place by `replace(sub_message, json)`. Return the same for `message`."""
-    fields = fields_by_name(message.__class__)
+    cls: Any = type(message)
+    fields = fields_by_name(cls) if is_message(cls) else {}  # the detail of an error only stands in for a message
     for name in fields.keys() & value.keys() if isinstance(value, dict) else ():
         for key, part in _sub_messages(message, fields[name]):
             holder, place = (value, name) if key is None else (value[name], key)
