@@ -48,6 +48,7 @@ from benchmarks.network.foreign import foreign
 from benchmarks.network.http_port import http_port
 from benchmarks.network.links import links
 from benchmarks.network.memory import memory
+from benchmarks.network.messages import messages
 from benchmarks.network.plain_http import plain_http
 from benchmarks.network.pythons import pythons
 from benchmarks.network.run_command import run_command
@@ -86,6 +87,7 @@ SCENARIOS = {
     "memory": memory,
     "scaling": scaling,
     "codec": codec,
+    "messages": messages,
     "startup": startup,
     "first-reply": first_reply,
     "raft": raft,
