@@ -636,12 +636,12 @@ class ServerCall(Generic[Q, R]):
             limit=self.stream.connection.h2.peer.max_header_list_size,
         )
 
-    async def _close_generators(self) -> None:
-        """Close the generators in threads that the handler has left open, and wait for their clean-up."""
+    async def _close_generators(self, spared: Sequence[object] = ()) -> None:
+        """Close the open generators in threads, except for the jobs in `spared`, and wait for their clean-up."""
+        closers = self._closers or {}
         async with AsyncExitStack() as closing:
-            while self._closers:
-                _, close = self._closers.popitem()
-                closing.push_async_callback(close)
+            for job in [job for job in reversed(closers) if job not in spared]:
+                closing.push_async_callback(closers.pop(job))
 
     def _note_loss(self, error: OrbitError) -> None:
         log.warning("the status of %s is sent without some of its details or metadata: %s", self.method.path, error)

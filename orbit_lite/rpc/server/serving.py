@@ -503,16 +503,16 @@ class Server:
                 return
             if backlog.is_full:  # this answer would wait, too; the client may retry a refused stream
                 await call.wait_for_room(ErrorCode.REFUSED_STREAM)
-            if self._extensions is not None and type(call) is not ServerCall:
-                await cast("ExtendedCall", call).run(route.func, self._intercepted)
-            elif self._interceptors:
-                await self._intercepted(call, route.func)
-            else:
-                try:
+            try:
+                if self._extensions is not None and type(call) is not ServerCall:
+                    await cast("ExtendedCall", call).run(route.func, self._intercepted)
+                elif self._interceptors:
+                    await self._intercepted(call, route.func)
+                else:
                     await route.func(call)
-                finally:
-                    if call._closers:
-                        await call._close_generators()
+            finally:
+                if call._closers:
+                    await call._close_generators()
             if not call.finish_at_once():
                 await call.flush_reply()
                 call.finish(call.ok())
@@ -536,11 +536,12 @@ class Server:
         async with contextlib.AsyncExitStack() as around:
             for interceptor in self._interceptors:
                 await around.enter_async_context(interceptor(call))
+            of_interceptors = tuple(call._closers) if call._closers else ()
             try:
                 await handler(call)
             finally:
                 if call._closers:
-                    await call._close_generators()
+                    await call._close_generators(spared=of_interceptors)
 
     def _ended(self, call: ServerCall[Any, Any]) -> None:
         if call.task is None:

@@ -169,6 +169,76 @@ async def test_no_repeated_cancellation_lets_an_interceptor_exit_before_the_thre
     assert blocker.steps == [b"block", "returned", "exited"]
 
 
+async def test_a_cancel_scope_of_anyio_waits_for_the_thread_without_keeping_the_loop_busy(blocker):
+    scope = pytest.importorskip("anyio").CancelScope()
+
+    @asynccontextmanager
+    async def limit(call):
+        with scope:
+            yield
+        raise DeadlineExceeded("too slow")
+
+    async with serving(service(blocker.handle), interceptors=[blocker.intercept, limit]) as (_, channel):
+        asking = await blocker.begin(channel)
+        scope.cancel()
+        for _ in range(100):
+            await asyncio.sleep(0)
+        cancellations = blocker.task.cancelling()
+        blocker.release.set()
+        with pytest.raises(DeadlineExceeded, match="too slow"):
+            await asking
+    assert cancellations == 1
+    assert blocker.steps == [b"block", "returned", "exited"]
+
+
+async def test_middleware_that_cancels_by_anyio_exits_after_the_thread(blocker):
+    httpx = pytest.importorskip("httpx")
+    cancelling = pytest.importorskip("anyio").CancelScope()
+
+    async def app(scope, receive, send):
+        with cancelling:
+            await server(scope, receive, send)
+        blocker.steps.append("exited")
+        raise TimeoutError
+
+    async with (
+        AsgiServer([service(blocker.handle)], config=ServerConfig(cancel_grace=PATIENCE)) as server,
+        httpx.AsyncClient(transport=httpx.ASGITransport(app), headers={"content-type": "application/proto"}) as client,
+    ):
+        asking = asyncio.create_task(client.post(f"http://localhost{PATH}", content=b"block"))
+        await until(lambda: blocker.steps)
+        cancelling.cancel()
+        for _ in range(100):
+            await asyncio.sleep(0)
+        blocker.release.set()
+        with pytest.raises(TimeoutError):
+            await asking
+    assert blocker.steps == [b"block", "returned", "exited"]
+
+
+async def test_the_generator_of_an_interceptor_outlasts_the_handler_but_not_the_call(blocker):
+    @in_thread
+    def transaction():
+        try:
+            yield "begun"
+            yield "committed"
+        finally:
+            blocker.steps.append("closed")
+
+    stages = transaction()
+
+    @asynccontextmanager
+    async def intercept(call):
+        blocker.steps.append(await anext(stages))
+        yield
+        assert "closed" not in blocker.steps
+        blocker.steps.append(await anext(stages))
+
+    async with serving(service(blocker.handle), interceptors=[intercept]) as (_, channel):
+        assert await ask(channel, b"a") == [b"a"]
+        assert blocker.steps == ["begun", b"a", "committed", "closed"]
+
+
 async def test_interceptors_exit_when_a_stopping_server_gives_the_thread_up(blocker):
     before = asyncio.all_tasks()
     async with serving(service(blocker.handle), interceptors=[blocker.intercept], cancel_grace=0) as (_, channel):

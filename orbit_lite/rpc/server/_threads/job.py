@@ -14,6 +14,7 @@ from contextvars import copy_context
 from queue import SimpleQueue
 from typing import Any, Self
 
+from orbit_lite._runtime.cancel_scopes import shielded_from_anyio
 from orbit_lite._runtime.django import close_stale_connections, current_locale, in_locale
 from orbit_lite._runtime.futures import settle
 from orbit_lite.rpc.context import current_deadline, deadline_scope
@@ -108,7 +109,8 @@ class Job:
         is_cancelled = False
         while not self.has_finished and not self.ending().done():
             try:
-                await asyncio.wait([self.ending()])
+                with shielded_from_anyio():
+                    await asyncio.wait([self.ending()])
             except asyncio.CancelledError:
                 is_cancelled = True
         if is_cancelled:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple, cast
 
+from orbit_lite._runtime.cancel_scopes import shielded_from_anyio
 from orbit_lite.errors import ConfigurationError, Status, quote
 from orbit_lite.fast import FAST
 from orbit_lite.http2.fields import HeaderBlock
@@ -121,7 +122,8 @@ class AsgiServer(Server):
             handler = flow.handler
             flow.handler = None  # breaks a cycle
             if handler is not None and not handler.done() and stream.loop.is_running():
-                await asyncio.wait([handler], timeout=self.config.cancel_grace)
+                with shielded_from_anyio():
+                    await asyncio.wait([handler], timeout=self.config.cancel_grace)
 
     async def __aenter__(self) -> AsgiServer:
         return self
