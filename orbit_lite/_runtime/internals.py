@@ -245,9 +245,14 @@ def finish_closing_transports(loop: asyncio.AbstractEventLoop) -> None:
             close_own_socket(transport)
 
 
+def allow_pending(task: Any) -> None:
+    """Keep a task's finalizer from complaining if the task's loop is closed first."""
+    task._log_destroy_pending = False
+
+
 def abandon_task(task: Any) -> None:
     """End the coroutine of a task whose loop will not run again, and keep the task's finalizer from complaining."""
-    task._log_destroy_pending = False
+    allow_pending(task)
     with suppress(Exception, asyncio.CancelledError):  # its cleanup may need the loop, or run the program's resolver
         task.get_coro().close()
 

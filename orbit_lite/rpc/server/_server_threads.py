@@ -13,7 +13,7 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
-from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.internals import allow_pending, running_loop
 from orbit_lite.background import create_task
 from orbit_lite.errors import Executed, LoadShed, Status
 from orbit_lite.http2.fields import HeaderBlock
@@ -153,6 +153,7 @@ class ServerThreads:
 
         self._watch = create_task(stay_while_busy(), name="in_thread", context=Context())
         self._watch.add_done_callback(ended, context=Context())
+        allow_pending(self._watch)
 
 
 def _give_up(endings: Mapping[asyncio.Future[None], str]) -> None:

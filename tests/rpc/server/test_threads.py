@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from types import SimpleNamespace
 
 import pytest
@@ -261,6 +261,21 @@ def test_a_stuck_thread_does_not_keep_the_loop_of_a_mounted_server_from_ending(b
     server.close()
     assert blocker.steps == [b"block"]
     assert caplog.text.count("still runs in its thread") == 1
+
+
+def test_a_loop_that_is_closed_right_after_a_call_reports_no_pending_task(caplog):
+    httpx = pytest.importorskip("httpx")
+
+    async def main():
+        transport = httpx.ASGITransport(AsgiServer([service(bytes.upper)]))
+        async with httpx.AsyncClient(transport=transport, headers={"content-type": "application/proto"}) as client:
+            assert (await client.post(f"http://localhost{PATH}", content=b"a")).content == b"A"
+        transport.app.close()
+
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(main())
+    gc.collect()
+    assert "Task was destroyed" not in caplog.text
 
 
 async def test_a_thread_whose_caller_has_left_keeps_no_stream_of_the_connection(blocker):
