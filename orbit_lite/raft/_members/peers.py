@@ -338,6 +338,11 @@ class Peers:
         if self._voter_stores is not None:
             self._voter_stores.review()
 
+    def stop_learning_stores(self) -> None:
+        """Stop asking the other voters for their stores, because this node has left consensus."""
+        if self._voter_stores is not None:
+            self._voter_stores.is_closed = True
+
     async def meet(self, node_id: NodeId, store: str) -> None:
         """Verify and remember which log store a calling member has, at its first call and after each restart.
 

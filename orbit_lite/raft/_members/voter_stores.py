@@ -16,7 +16,6 @@ from itertools import count
 from typing import Any
 
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft._members.removals import Removals
 from orbit_lite.raft.core.node import RaftCore
@@ -34,6 +33,7 @@ class VoterStores:
     Attributes:
         check_identity: raises OrbitError unless an answer is from the named member.
         in_thread: runs a function in the store's thread.
+        is_closed: set this to end the asking.
     """
 
     core: RaftCore
@@ -44,6 +44,7 @@ class VoterStores:
     check_identity: Callable[[NodeId, Introduction], None]
     in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     spawn: Callable[[Coroutine[Any, Any, Any]], object]
+    is_closed: bool = False
     _asked: set[NodeId] = field(default_factory=set)
 
     def review(self) -> None:
@@ -56,7 +57,7 @@ class VoterStores:
     def _is_wanted(self, voter: NodeId) -> bool:
         """Return whether this node and `voter` are two followers with votes, and the store of `voter` is unknown."""
         core = self.core
-        if core.leader is None or voter == core.node_id or voter in self.store.peers():
+        if self.is_closed or core.leader is None or voter == core.node_id or voter in self.store.peers():
             return False
         return {core.node_id, voter} <= core.configuration.voters - {core.leader}
 
@@ -84,7 +85,7 @@ class VoterStores:
             self.check_identity(leader, leader_said)
             counted = leader_said.members.get(name, "")
             check_store(voter, voter_said.store, counted, None)
-        except (OrbitError, OSError):
+        except Exception:  # noqa: BLE001  # a user's transport may raise anything
             return
         removal = max(voter_said.removals.get(name, 0), leader_said.removals.get(name, 0))
 

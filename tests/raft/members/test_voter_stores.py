@@ -89,3 +89,29 @@ async def test_after_a_removal_only_answers_that_know_of_it_count(lab):
     transport.changes[leader.node_id] = {"removals": {str(voter.node_id): 2}}
     await asyncio.sleep(2)
     assert voter.node_id in node.store.peers()
+
+
+@in_virtual_time
+async def test_any_error_of_the_transport_only_costs_a_retry(lab):
+    async def hang_up(target):
+        raise asyncio.IncompleteReadError(b"", 4)
+
+    _, voter, node, transport = await late_founder(lab)
+    transport.ask_who = hang_up
+    await asyncio.sleep(5)
+    assert node.failure is None
+    del transport.ask_who
+    await asyncio.sleep(2)
+    assert voter.node_id in node.store.peers()
+
+
+@in_virtual_time
+async def test_a_member_that_has_failed_stops_asking(lab):
+    _, voter, node, transport = await late_founder(lab)
+    lab.network.cut.add((node.node_id, voter.node_id))
+    await asyncio.sleep(5)
+    assert transport.asked
+    node.fail(OSError("the disk is broken"))
+    transport.asked.clear()
+    await asyncio.sleep(10)
+    assert not transport.asked
