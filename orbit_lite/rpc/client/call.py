@@ -58,7 +58,7 @@ REFUSED = Backoff(0.02, growth=2.0, low=0.0, high=2.0)
 _KEPT_BYTES = 256 * 1024
 #: Most seconds for which leaving a two-way call right after its `end` waits for the status.
 _STATUS_WAIT = 5.0
-#: Seconds between two checks whether another task has read that status, if the task goes on afterwards.
+#: Seconds between two checks whether another task has read all replies, if the task goes on afterwards.
 _STATUS_CHECK = 0.1
 _READY_MADE = frozenset({list, tuple, type(iter([])), type(iter(()))})
 
@@ -101,7 +101,8 @@ class ClientCall(Generic[Q, R]):
     _make_stream: Callable[..., ClientStream[R]] = ClientStream
     _kept_bytes = 0
     _resent = 0
-    _ended_last = False  # the block's task has ended a two-way call's requests, and nobody has asked for a reply since
+    _ended_by: asyncio.Task[object] | None = None  # the task that has ended the requests of a running two-way call
+    _has_asked = False  # whether any task has asked for a reply since that end
     _direct: Stream | None = None  # takes the next message at once: no earlier message waits or is half sent
     _owner: asyncio.Task[object] | None = None
     _sender: asyncio.Task[object] | None = None
@@ -266,8 +267,9 @@ class ClientCall(Generic[Q, R]):
             await self._send(b"", end=True)
 
     def _note_end(self) -> None:
-        if self.method.client_streaming and self.method.server_streaming and asyncio.current_task() is self._owner:
-            self._ended_last = self._is_running()
+        if self.method.client_streaming and self.method.server_streaming:
+            self._ended_by = asyncio.current_task() if self._is_running() else None
+            self._has_asked = False
 
     def _send_alone(self, framed: Framed) -> bool:
         """Write one message of a request stream at once, and return True.
@@ -405,7 +407,7 @@ class ClientCall(Generic[Q, R]):
 
         Raises the call's error if the response consists only of headers with an error status, or is not gRPC.
         """
-        self._ended_last = False
+        self._has_asked = True
         await self._persist(ClientStream.recv_initial_metadata)
         if not self.method.is_unary:
             self._note_received()
@@ -416,7 +418,7 @@ class ClientCall(Generic[Q, R]):
         If the call has failed, raise its error. If the method has a single reply, and the server sends none or more
         than one, raise Internal.
         """
-        self._ended_last = False
+        self._has_asked = True
         stream = self._stream
         if self._binding is RECEIVING:
             return await stream.recv_message()
@@ -438,7 +440,7 @@ class ClientCall(Generic[Q, R]):
 
         Raises the call's error. Raises Internal if a second reply follows the reply that a unary call has read.
         """
-        self._ended_last = False
+        self._has_asked = True
         await self._persist(ClientStream.recv_trailing_metadata)
         self._note_received()
 
@@ -446,7 +448,7 @@ class ClientCall(Generic[Q, R]):
         return self
 
     def __anext__(self) -> Coroutine[Any, Any, R]:
-        self._ended_last = False
+        self._has_asked = True
         return self._stream.__anext__() if self._binding is RECEIVING else self._recv_or_stop()
 
     async def _recv_or_stop(self) -> R:
@@ -602,7 +604,7 @@ class ClientCall(Generic[Q, R]):
 
     async def cancel(self) -> None:
         """Cancel the call: tell the server, and let every later operation raise Cancelled."""
-        self._ended_last = False
+        self._ended_by = None
         if self._is_running():
             self._end_with(Cancelled("the call was cancelled"))
         self._commit()
@@ -667,7 +669,7 @@ class ClientCall(Generic[Q, R]):
 
     async def _leave(self, error: BaseException | None) -> None:
         try:
-            if error is None and self._ended_last:
+            if error is None and self._ended_by is not None and self._has_ended_last():
                 await self._wait_for_status()
             if error is None and self._stream.outcome is None and self._is_about_to_end():
                 if self.method.server_streaming:
@@ -684,21 +686,36 @@ class ClientCall(Generic[Q, R]):
             if self._binding is TENTATIVE:
                 self._commit()
             # Break the cycles: an error's traceback refers to this call, and a failed task to its error.
-            self._owner = self._sender = self._replayer = None
+            self._owner = self._sender = self._replayer = self._ended_by = None
             if stream.failure is not None:
                 stream.forget_failure()
 
+    def _has_ended_last(self) -> bool:
+        """Return whether the current task's last act on the call was to end the requests.
+
+        A read in a task that has finished counts as an act, too, since Python 3.11's `wait_for` makes such tasks.
+        """
+        if self._ended_by is not asyncio.current_task():
+            return False
+        receiver = self._other_receiver()
+        return not self._has_asked or (receiver is not None and not receiver.done())
+
+    def _other_receiver(self) -> asyncio.Task[object] | None:
+        """Return the task that has last waited for a reply, unless that task has entered the block or is leaving it."""
+        receiver = self._stream.receiver
+        return None if receiver in (self._owner, asyncio.current_task()) else receiver
+
     async def _wait_for_status(self) -> None:
         """Let the handler of a two-way call finish, for at most `_STATUS_WAIT` seconds. Raises the call's error."""
-        if not self._is_running() and self._stream.receiver not in (None, self._owner):
+        if not self._is_running() and self._other_receiver() is not None:
             return  # another task has got the status
         await asyncio.sleep(0)  # a task that the block has started for the replies may not have run yet
+        self._stream.is_left = True
         limit = asyncio.timeout(_STATUS_WAIT)
         try:
             async with limit:
-                receiver = self._stream.receiver
-                if receiver is not None and receiver not in (self._owner, asyncio.current_task()):
-                    while not receiver.done() and self._is_running():  # reading beside it would take its replies
+                if (receiver := self._other_receiver()) is not None:  # reading beside it would take its replies
+                    while not receiver.done() and self._is_running() and not self._stream.is_read:
                         await asyncio.wait([receiver], timeout=_STATUS_CHECK)
                 await self.recv_trailing_metadata()
         except TimeoutError:

@@ -1,7 +1,7 @@
 """Leaving the block of a two-way call waits for the status only if the block's last act was to end the requests."""
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 from grpclib.const import Cardinality, Handler
@@ -120,12 +120,19 @@ async def break_after_another_task_has_ended(call):
         break
 
 
+async def break_in_another_task(call):
+    await call.send_all([b"row"])
+    await asyncio.create_task(call.recv_message())
+
+
 async def raise_after_the_end(call):
     await send_and_end(call, b"row")
     raise KeyError
 
 
-@pytest.mark.parametrize("block", [break_after_the_end, break_after_another_task_has_ended, raise_after_the_end])
+@pytest.mark.parametrize(
+    "block", [break_after_the_end, break_after_another_task_has_ended, break_in_another_task, raise_after_the_end]
+)
 @virtual_time
 async def test_a_break_or_an_exception_cancels_at_once(loading, block):
     table = Table()
@@ -150,9 +157,63 @@ async def test_the_wait_takes_no_reply_from_a_task_that_reads_slowly(loading):
         replies = [await asyncio.sleep(0.5, reply) async for reply in call]
         return await asyncio.sleep(10, replies)
 
-    async with loading(Table(last_replies=[b"a", b"b"]), leaves_after=2) as call:
+    async with loading(Table(last_replies=[b"a", b"b"]), leaves_after=1.5) as call:
         await call.send_message(b"row")
         await call.recv_message()
         reading = asyncio.create_task(read())
         await call.end()
     assert await reading == [b"a", b"b"]
+
+
+@virtual_time
+async def test_a_task_that_is_still_reading_does_not_undo_the_end(loading):
+    async def read():
+        return [reply async for reply in call]
+
+    table = Table()
+    async with loading(table, leaves_after=1) as call:
+        reading = asyncio.create_task(read())
+        await call.send_all([b"row"])
+        await asyncio.sleep(0.1)
+    assert await reading == table.stored == [b"row"]
+
+
+@virtual_time
+async def test_a_task_that_has_read_and_goes_on_does_not_prolong_the_wait(loading):
+    async def work():
+        await call.recv_message()
+        await asyncio.sleep(10)
+
+    table = Table()
+    async with loading(table, leaves_after=1) as call:
+        worker = asyncio.create_task(work())
+        await call.send_all([b"row"])
+    await worker
+    assert table.stored == [b"row"]
+
+
+@virtual_time
+async def test_one_task_may_enter_the_block_and_another_may_end_and_leave_it(loading):
+    table = Table()
+    async with AsyncExitStack() as stack:
+        call = await asyncio.create_task(stack.enter_async_context(loading(table, leaves_after=1)))
+        await send_and_end(call, b"row")
+    assert table.stored == [b"row"]
+
+
+@pytest.mark.parametrize("delay", [0, 0.5, 3])
+@virtual_time
+async def test_a_reader_gets_an_error_if_the_wait_has_dropped_its_replies(loading, delay):
+    async def read():
+        await asyncio.sleep(delay)
+        for _ in range(4):
+            await asyncio.create_task(call.recv_message())  # as `wait_for` does on Python 3.11
+            await asyncio.sleep(0.1)
+
+    table = Table(last_replies=[b"a", b"b"])
+    async with loading(table, leaves_after=1) as call:
+        reading = asyncio.create_task(read())
+        await call.send_all([b"row"])
+    with pytest.raises(rpc.Cancelled, match="dropped"):
+        await reading
+    assert table.stored == [b"row"]
