@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_lite.codec import EncodeError, decode, encode
+from orbit_lite.codec.json import to_json
 from orbit_lite.codec.well_known import NanoDatetime, NanoTimedelta
 
 numpy = pytest.importorskip("numpy")
@@ -306,3 +307,10 @@ def test_constructions_assignments_copies_and_pickles_give_the_bytes_of_google_p
         for oneof in ("how", "wide"):
             assert betterproto.which_one_of(twins.ours, oneof)[0] == (twins.theirs.WhichOneof(oneof) or "")
     assert twins.ours.to_json() == decode(twins.module.Full, encode(twins.ours)).to_json()
+
+
+@pytest.mark.parametrize(("score", "expected"), [(1e-50, {}), (-1e-50, {"score": -0.0})])
+def test_a_float_that_32_bits_round_to_zero_has_the_json_of_its_decoded_copy(make, nullable, score, expected):
+    cls = make('syntax = "proto3"; message Guess { float score = 1; }', nullable=nullable).module().Guess
+    guess = cls(score=score)
+    assert to_json(guess) == to_json(decode(cls, encode(guess))) == expected

@@ -399,8 +399,8 @@ class Writer:
                 continue
             value = state.get(name)
             try:
-                if column.is_simple and type(value) is column.usual and value:
-                    shown[column.key] = column.write(value)
+                if column.is_simple and type(value) is column.usual and value and (written := column.write(value)):
+                    shown[column.key] = written  # no default, even after a float is rounded to 32 bits
                 elif value is not UNSET and value is not None and _is_shown(column, value, state):
                     shown[column.key] = self._field(column, value, depth)
                 elif self._defaults and column.default is not None:
