@@ -158,10 +158,12 @@ class PeerStreams:
         if known is not None:
             if known[0] == endpoint:
                 return known
-            if node_id == node_of(node_id):
+            # Under TLS, nodes announce https://. A former address without it is a seed, so the node has not moved.
+            was_seed = endpoint.startswith("https:") and not known[0].startswith("https:")
+            if node_id == node_of(node_id) and not was_seed:
                 self._give_up(node_id)
             else:
-                self._end(node_id)  # the shard's former endpoint may be the node's main port, which others use
+                self._end(node_id)  # the former endpoint may be the node's main port, which other calls use
         peer = ActorPeer(
             self._pool.channel(endpoint, retry=False),  # the actor may have another home by the next attempt
             name=f"{node_id} at {endpoint}",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -11,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from orbit_lite import NodeConfig, OrbitNode, actor
 from orbit_lite.actors import ActorConfig
 from orbit_lite.converters.actors import write_call, write_result
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, NodeNotFound
@@ -278,3 +281,38 @@ async def test_metadata_that_cannot_be_sent_does_not_count_against_the_node(clus
         with pytest.raises(MetadataError):
             await peer.invoke(call, timeout=30.0, metadata=Metadata({"x!y": "1"}))
         assert pool.stats.total_errors == 0
+
+
+@pytest.mark.slow
+async def test_a_call_to_a_seed_goes_on_when_the_node_announces_its_address_with_tls(tmp_path, reserve_port):
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+    @actor("Gate")
+    class Gate:
+        async def wait(self) -> str:
+            has_begun.set()
+            await may_end.wait()
+            return "passed"
+
+        async def open(self) -> None:
+            may_end.set()
+
+    def node(node_id, **settings):
+        shared = {"bind": "127.0.0.1", "cluster_file": str(tmp_path / "node.pem"), "placement": {"Gate": PEER}}
+        made = OrbitNode(NodeConfig(node_id=node_id, announce_interval=600, lease_duration=1200, **shared, **settings))
+        made.register(Gate)
+        return made
+
+    create = [sys.executable, "-m", "orbit_lite", "cert", "create", tmp_path]
+    await asyncio.to_thread(subprocess.run, create, check=True)
+    port = reserve_port()
+    async with (
+        node(SELF, port=0, seed_nodes={PEER: f"http://127.0.0.1:{port}"}) as caller,
+        node(PEER, port=port) as host,
+    ):
+        waiting = asyncio.ensure_future(caller.actor(Gate, "one").wait())
+        await has_begun.wait()
+        host.apply(replace(host.config, seed_nodes={SELF: caller.url}))
+        await caller.wait_for_members(2)
+        await caller.actor(Gate, "other").open()
+        assert await waiting == "passed"
