@@ -42,6 +42,7 @@ class Call:
     sent: set[Name]  # the names in the requests
     known: set[Name]  # the part of `sent` that `known=` has given
     replies: list[Any] = field(default_factory=list)
+    shape: set[tuple[str, bool]] = field(default_factory=set)  # each field of a reply, and whether it has several items
     status: str = "no answer"
     is_cut: bool = False  # the check has left before the call ended
     fault: str = ""  # the same text for all calls that meet one bug
@@ -51,10 +52,9 @@ class Call:
 
 def fields_of(value: Any) -> dict[str, Any]:
     """Return the set fields of a message by name, and nothing for any other value."""
-    if not isinstance(value, betterproto.Message):
-        return {}
-    state = field_states(value)
-    return {plan.name: state[plan.name] for plan in plan_of(type(value)).fields if is_sent(plan, state[plan.name])}
+    plans = plan_of(type(value)).fields if isinstance(value, betterproto.Message) else ()
+    state = field_states(value) if plans else {}
+    return {plan.name: state[plan.name] for plan in plans if is_sent(plan, state[plan.name])}
 
 
 def word_of(name: str) -> str:
@@ -68,8 +68,10 @@ def walk(value: Any, word: str = "", path: str = "") -> Iterator[tuple[Any, Any,
         keys = list(value if isinstance(value, dict) else range(len(value)))
         for key in keys[:3] + keys[3:][-3:]:
             yield from walk(value[key], word, f"{path}[{key!r}]")
+    elif not isinstance(value, betterproto.Message):
+        yield word, value, path
     elif origin_of(type(value)) is not _MASK:  # its paths name nothing that a service stores
-        yield type(value) if isinstance(value, betterproto.Message) else word, value, path
+        yield type(value), value, path
         for name, item in fields_of(value).items():
             yield from walk(item, word_of(name), f"{path}.{name}")
             if name == "name" and type(item) is str:  # a field `bucket` takes the name of a `Bucket`
@@ -84,11 +86,15 @@ def names_in(messages: list[Any]) -> dict[Name, str]:
 
 def script_of(last: Call, calls: list[Call], *, sharing: bool = True) -> list[Call]:
     """Return the calls that share a name with a call (if `sharing`), those that introduced the names, and the call."""
-    script = [last]
-    needed = set(last.sent)
+    script, needed = [last], set(last.sent)
     shared = last.sent - last.known if sharing else set()  # most calls have a known name
+    parents: list[object] = []  # of each list that has shown a needed name: the calls that filled the list matter too
     for call in reversed(calls[: calls.index(last)]):
-        if call.status == "OK" and (call.sent & shared or call.new.keys() & needed):
+        may_add = parents and len(script) < 100 and (call.new or (call.fault and not call.is_cut))  # crashes store too
+        adds = may_add and any(value in parents for request in call.requests for value in fields_of(request).values())
+        if adds or (call.status == "OK" and not (shared.isdisjoint(call.sent) and needed.isdisjoint(call.new))):
+            if sharing and any(map(call.new.get, needed)) and list in map(type, fields_of(call.replies[0]).values()):
+                parents += [value for _, value in call.sent]
             script.insert(0, call)
             needed |= call.sent
     return script
@@ -132,6 +138,8 @@ class Requests:
         """Keep the values of a call that was answered OK, and note in the call which names are new."""
         for word, value, _ in walk([call.requests, call.replies]):
             self._values[word].append(value)
+        fields = (pair for reply in call.replies for pair in fields_of(reply).items())
+        call.shape = {(name, isinstance(value, list) and len(value) > 1) for name, value in fields}
         is_known = any(request is message for request in call.requests for message in self._known)
         for name, path in (names_in(call.replies) | dict.fromkeys(call.sent, "")).items():
             if name[1] in self.known_values and not is_known and not (path and isinstance(name[1], int)):
@@ -149,8 +157,7 @@ class Requests:
         """Yield the stage, the method and the requests of each call. The first stage, "", is not to be varied."""
         for method in reversed(methods):  # readers are mostly declared last, and shall meet an empty service
             self._method = method
-            if method.client_streaming:
-                yield "", method, []
+            yield from [("", method, [])] if method.client_streaming else ()
             yield "", method, [self._empty(method.request_type)]
         # Calls that may delete a known resource wait here. Children are mostly declared after their parents.
         waiting: dict[Method, list[Any]] = {method: [] for method in methods[::-1] if "/Delete" in method.path[1:]}
@@ -268,8 +275,7 @@ class Requests:
         number = self._random.randint(1, self._random.choice([5, 5, 100]))
         text = "".join(self._random.choices("abcdefgh", k=5))
         plain = {int: number, float: number / 4, bool: number % 2 == 1, str: text, bytes: text.encode()}
-        cls = type(SCALARS[kind].default)
-        edge = self._pick(_EDGES.get(cls, []), 0 if self._is_plain else 0.6)
+        edge = self._pick(_EDGES.get(cls := type(SCALARS[kind].default), []), 0 if self._is_plain else 0.6)
         return next(_fitting(kind, [self._reused(word, 0.8), edge, plain[cls]]))
 
     def _reused(self, key: object, chance: float) -> Any:
@@ -296,7 +302,8 @@ def simpler(value: Any) -> Iterator[Any]:
         yield from ({key: item for key, item in value.items() if key != dropped} for dropped in value)
         yield from (value | {key: less} for key, item in value.items() for less in simpler(item))
     elif isinstance(value, str | bytes) and len(value) > 1:
-        yield from dict.fromkeys([value[:1], value[: len(value) // 2], value[len(value) // 2 :], value[1:]])
+        half = 1 if "/" in str(value) else len(value) // 2  # half a resource's name may name another resource
+        yield from dict.fromkeys([value[:1], value[:half], value[len(value) // 2 :], value[1:]])
     elif type(value) in (int, float):
         numbers = map(type(value), (1, 2, -1, value // 2**16, value // 10))
         yield from (number for number in numbers if len(str(number)) < len(str(value)))
@@ -308,9 +315,8 @@ def renamed(value: Any, names: dict[Any, Any], word: str = "") -> Any:
         return [renamed(item, names, word) for item in value]
     if isinstance(value, dict):
         return {key: renamed(item, names, word) for key, item in value.items()}
-    if isinstance(value, betterproto.Message):
-        fields = {name: renamed(item, names, word_of(name)) for name, item in fields_of(value).items()}
-        return build(type(value), **fields)
+    if isinstance(value, betterproto.Message) and names:
+        return build(type(value), **{key: renamed(item, names, word_of(key)) for key, item in fields_of(value).items()})
     return names.get((word, value), value) if type(value) in (str, bytes, int) else value
 
 
@@ -323,20 +329,20 @@ class Source:
         self._expressions: dict[Name, str] = {}  # a new service issues other ids, so they come from its replies
         statements = []
         for number, call in enumerate(script, 1):
-            variable = f"replies{number}" if call.method.server_streaming else f"reply{number}"
-            statements += self._call(call, variable, options)
-            for name, path in call.new.items():
-                if path:
-                    place = path if call.method.server_streaming else path.removeprefix("[0]")
-                    self._expressions.setdefault(name, variable + place)
+            variable, index = (f"replies{number}", "") if call.method.server_streaming else (f"reply{number}", "[0]")
+            lines = self._call(call, variable, options)
+            if call.status != "OK" and call is not script[-1]:
+                lines = [f"with {self._class(suppress)}(Exception):", *(f"    {line}" for line in lines)]
+            statements += lines
+            issued = {name: variable + path.removeprefix(index) for name, path in call.new.items() if path}
+            self._expressions = issued | self._expressions
         self.lines = [*sorted(self._imports), *statements]
 
     def _call(self, call: Call, variable: str, options: str) -> list[str]:
         method = call.method
         request = self._value(call.requests if method.client_streaming else call.requests[0])
-        replies = "[reply async for reply in call]"
-        if call.is_cut:
-            replies = f"[await anext(call) for _ in range({len(call.replies)})]"
+        first_replies = f"[await anext(call) for _ in range({len(call.replies)})]"
+        replies = first_replies if call.is_cut else "[reply async for reply in call]"
         for base in call.service.__mro__:
             stub: Any = getattr(sys.modules.get(base.__module__), base.__name__.removesuffix("Base") + "Stub", None)
             for name in dir(stub) if stub else ():
@@ -368,12 +374,10 @@ class Source:
                 return "{" + ", ".join(f"{key!r}: {self._value(item, word)}" for key, item in value.items()) + "}"
             case betterproto.Enum():
                 return f"{self._class(type(value))}.{value.name or f'try_value({int(value)})'}"
-            case datetime():  # a copy, since the repr of a time with nanoseconds is no Python
-                self._imports.add("import datetime")
-                return repr(datetime.combine(value, value.timetz()))
+            case datetime():  # the repr of a time with nanoseconds is no Python
+                return f"{self._class(datetime)}.fromisoformat({datetime.isoformat(value)!r})"
             case timedelta():
-                self._imports.add("import datetime")
-                return repr(timedelta(value.days, value.seconds, value.microseconds))
+                return f"{self._class(timedelta)}({value.days}, {value.seconds}, {value.microseconds})"
             case float() if not math.isfinite(value):
                 return f"float('{value}')"
             case str() | bytes() | int() | float():

@@ -119,8 +119,7 @@ class _Check:
         for stage, method, requests in self._requests.draw(methods, examples, done=varied):
             pending = [await self._call(method, requests)]
             for call in pending:
-                # A reply with a further field shows that the request has reached further work.
-                traits = {stage, *(word for word, _, path in walk(call.replies) if path.count(".") == 1)}
+                traits = {stage, *call.shape}  # a new shape shows that the request has reached further work
                 if call.fault and call.fault not in self._shrunk:
                     self._shrunk[call.fault] = await self._shrink(call)
                 elif stage and call.status == "OK" and call.method == method and not traits <= varied[method]:
@@ -145,10 +144,10 @@ class _Check:
     async def _replay(self, script: list[Call], fresh: list[Name]) -> Call:
         """Repeat calls with unused values for the `fresh` names, which meet no old state, and return the last call."""
         suffix = {str: str(len(self._calls)), bytes: b"%d" % len(self._calls), int: len(self._calls)}
-        names = {(word, value): value + suffix[type(value)] for word, value in fresh}
+        names = {(word, value): value + suffix[type(value)] for word, value in fresh if value}
         for old in script:
             call = await self._call(old.method, renamed(old.requests, names))
-            values = {path: value for _, value, path in walk(call.replies)}
+            values = {path: value for _, value, path in walk(call.replies)} if old is not script[-1] else {}
             names |= {name: values[path] for name, path in old.new.items() if path in values}
         return call
 
@@ -168,8 +167,7 @@ class _Check:
         except OrbitError as error:
             call.status = error.code.name
         except TimeoutError:
-            call.is_cut = True
-            end = 0
+            call.is_cut, end = True, 0
         if monotonic() > end:  # also if the handler has blocked the loop, and then answered
             self._timeouts[method] += 1
             if not method.server_streaming:
@@ -209,19 +207,17 @@ class _Check:
             if is_users and package != "orbit_lite" and not frame.f_code.co_name.startswith("__rpc_"):
                 place = f"at {frame.f_code.co_filename}:{line}"
         if not call.fault and not isinstance(error, NotImplementedError):
-            call.fault = f"{type(error).__name__} {place}"
-            call.detail = quote(str(error), 300)
+            call.fault, call.detail = f"{type(error).__name__} {place}", quote(str(error), 300)
         return True
 
     async def _shrink(self, best: Call) -> Call:
         """Return a call with the same fault, whose script is as short as we can find."""
         end = len(self._calls) + _SHRINKING_CALLS
-        variants = self._variants(best)
+        size, variants = self._size(best), self._variants(best)
         while len(self._calls) < end and (variant := next(variants, None)):
             call = await self._replay(*variant)
-            if call.fault == best.fault and call.known <= best.known and self._size(call) < self._size(best):
-                best = call
-                variants = self._variants(best)
+            if call.fault == best.fault and call.known <= best.known and self._size(call) < size:
+                best, size, variants = call, self._size(call), self._variants(call)
         return best
 
     def _variants(self, call: Call) -> Iterator[tuple[list[Call], list[Name]]]:

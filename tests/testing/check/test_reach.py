@@ -5,9 +5,12 @@ import linecache
 import re
 import runpy
 import shutil
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 
+import betterproto
 import pytest
 
 from orbit_lite._generator import protoc
@@ -64,7 +67,6 @@ async def test_one_known_resource_leads_to_every_method_and_fault(open_library, 
         await check_services([library], known=[library.shelf], seed=number, timeout=60)
     assert "never answered OK" not in str(raised.value)
     found = set()
-    repeated = 0
     for finding in str(raised.value).split("\n\n")[1:]:
         headline, code = finding.split("\n", 1)
         kind, file, line = re.match(r"(\w+) at (.+?):(\d+)", headline).groups()
@@ -74,17 +76,42 @@ async def test_one_known_resource_leads_to_every_method_and_fault(open_library, 
             repeats = kind in (await error_of_pasted(code, open_library(*FAULTS))).message
         except (IndexError, pytest.fail.Exception):  # a page is empty without the calls that were left out
             repeats = False
-        assert repeats or "# Left out" in code
-        repeated += repeats
+        assert repeats or (code.count("(channel)") == 40 and "# Left out" in code), finding
     assert found == FAULTS
     assert len(found) == 8
-    assert repeated >= 4
 
 
 @pytest.mark.slow
 async def test_the_correct_library_passes_without_a_warning(open_library):
     library = open_library()
     await check_services([library], known=[library.shelf], timeout=60)
+
+
+@pytest.mark.parametrize("surname", ["Austen", "\0"], ids=["stored", "stored before a crash"])
+async def test_the_program_for_a_second_page_fills_the_list(api, open_library, monkeypatch, surname):
+    monkeypatch.setattr("orbit_lite.testing._check.checking._SHRINKING_CALLS", 0)
+    library = open_library("SecondPage", "NullInAuthor")
+    book = api.Book(title="Emma", author=api.Author(surname=surname))
+    known = [api.CreateBookRequest(parent=library.shelf.name, book_id=key, book=book) for key in ("emma", "emma2")]
+    known.append(api.ListRequest(parent=library.shelf.name, page_size=1))
+    skip = [path for path in library.__mapping__() if not path.endswith(("/CreateBook", "/ListBooks"))]
+    with pytest.raises(AssertionError) as raised:
+        await check_services([library], known=known, skip=skip, examples=10, timeout=60)
+    code = re.search(r"\nValueError .*invalid literal.*((\n    .*)+)", str(raised.value))[1]
+    assert "ValueError" in (await error_of_pasted(code, open_library(*library.faults))).message
+
+
+@dataclass(eq=False, repr=False)
+class Loan(betterproto.Message):
+    start: datetime = betterproto.message_field(1)  # noqa: RUF009
+    period: timedelta = betterproto.message_field(2)  # noqa: RUF009
+
+
+async def test_a_program_repeats_times_exactly():
+    loan = Loan(datetime(2021, 3, 4, 5, 6, 7, 8, tzinfo=UTC), timedelta(days=1, seconds=2, microseconds=3))
+    service = service_with(lambda request: 1 / (request != loan), Loan)
+    _, code = await finding_of([service], known=[loan], examples=0, timeout=60)
+    assert "ZeroDivisionError" in (await error_of_pasted(code, service)).message
 
 
 async def test_the_warning_suggests_known(open_library):
