@@ -2,7 +2,7 @@
 
 import math
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -215,7 +215,7 @@ class Requests:
         key = next(iter(old)) if plan.key else 0
         item = old[key] if plan.label in _MANY else old
         harmful = [self._empty(plan.cls)] if plan.kind == "message" else self._extremes(plan.wrapped or plan.kind, plan)
-        for path, value in self._changes(item, depth - 1) if depth else product([""], harmful[-12:]):
+        for path, value in self._changes(item, depth - 1) if depth else product([""], harmful[-16:]):
             yield path, old | {key: value} if plan.key else [value, *old[1:]] if plan.label in _MANY else value
         if plan.key and depth == 0:
             yield from (("", old | {other: item}) for other in self._extremes(plan.key, plan))
@@ -227,7 +227,8 @@ class Requests:
             spans = [timedelta(seconds=seconds) for seconds in (-1, 0, 1, 60, 86_400, 10**9)]
             return spans if kind == "duration" else [datetime(2020, 2, 29, tzinfo=UTC) + span for span in spans]
         word = word_of(plan.name)  # a page of size 1 has a token in its reply, which leads to the next page
-        useful = [1, self._replied.get(word), *self._issued[word].get("known", [])[:2]]
+        busiest = dict(Counter(self._values[word]).most_common(4))  # parents with many children are among these
+        useful = [1, self._replied.get(word), *self._issued[word].get("known", [])[:2], *busiest]
         values = ([] if "/Delete" in self._method.path[1:] else useful) + _HARMFUL[type(SCALARS[kind].default)]
         return list(dict.fromkeys(_fitting(kind, values)))
 

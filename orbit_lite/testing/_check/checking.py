@@ -107,8 +107,7 @@ class _Check:
     def __init__(self, services: Mapping[str, type], metadata: Metadata, timeout: float, requests: Requests) -> None:
         self._services = services
         self._metadata = list(metadata.items())
-        self._timeout = timeout
-        self._requests = requests
+        self._timeout, self._requests = timeout, requests
         self._calls: list[Call] = []
         self._timeouts: Counter[Method] = Counter()
         self._shrunk: dict[str, Call] = {}  # by fault

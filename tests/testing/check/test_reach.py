@@ -60,7 +60,7 @@ def service_with(work, request_type=HealthCheckRequest):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("number", range(7001, 7007))
+@pytest.mark.parametrize("number", [*range(7001, 7007), 90577])
 async def test_one_known_resource_leads_to_every_method_and_fault(open_library, number):
     library = open_library(*FAULTS)
     with pytest.raises(AssertionError) as raised:
