@@ -106,7 +106,7 @@ SUITES = {
     "released": Suite(
         FULL, [f"tests/docs/test_pages.py::test_the_programs_of_a_release_still_run {COMPAT}"], f"{IN_WORKERS} -m ''"
     ),
-    "upgrade": Suite(f"{PEERS} releases", ["--files-with=upgrade"], "pytest -m 'upgrade and not gate'"),
+    "upgrade": Suite(f"{FULL} releases", ["--files-with=upgrade"], "pytest -m 'upgrade and not gate'"),
     "scenarios": Suite(f"{PEERS} bench", ["tests/scripts/test_scenarios.py"], f"{IN_WORKERS} --durations=10"),
     # One process: the workers of pytest-xdist would not inherit -X.
     "plain": Suite(PEERS, [f"-m '{SHORT}' {FAST_PATHS}"], "python -X orbit-plain -m pytest"),
