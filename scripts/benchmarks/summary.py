@@ -14,7 +14,7 @@ from benchmarks import expectations, headline
 from benchmarks.actors import actors, durable, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT
 from benchmarks.cluster import containers, distance, failover, raft
-from benchmarks.network import costs, first_reply, plain_http, pythons, telemetry, threads, tls
+from benchmarks.network import costs, first_reply, messages, plain_http, pythons, telemetry, threads, tls
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import against, times
@@ -53,6 +53,12 @@ def _against(text: str, scenario: str, case: object, other: object, metric: str 
     return Figure(text, scenario, case, metric, quotient=against(scenario, str(case), str(other), metric))
 
 
+def _of_messages(case: str, dividend: str, divisor: str) -> Figure:
+    return Figure(
+        case, messages.SCENARIO, case, "cpu_us", quotient=times(messages.SCENARIO, case, "cpu_us", dividend, divisor)
+    )
+
+
 _POSTGRES = (durable.POSTGRES,)
 #: The cases of the scenario `failover` that the page shows.
 FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, *failover.LOSSES, failover.ON_ETCD)
@@ -75,6 +81,8 @@ TABLES = {
         )
         for case in first_reply.CASES
     ),
+    "replies": (_of_messages(messages.GRPC_CALL, messages.PEER, OURS),),
+    "messages": tuple(_of_messages(case, OURS, messages.PEER) for case in (*messages.OPERATIONS, messages.JSON_CALL)),
     "web": tuple(
         Figure(
             f"{case} ÷ {plain_http.THEIRS}",
