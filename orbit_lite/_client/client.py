@@ -14,6 +14,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 from uuid import UUID
 
+# Loaded before the first message, since a process may lose access to its files once it has started.
+import orbit_lite._values.messages.converter  # noqa: F401
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.reference import transaction_id

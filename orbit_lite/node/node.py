@@ -21,6 +21,10 @@ from itertools import chain, filterfalse
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
+# Loaded before the first message, since a process may lose access to its files once it has started.
+import orbit_lite._values.messages.converter
+import orbit_lite._values.messages.reads
+import orbit_lite._values.messages.states  # noqa: F401
 from orbit_lite import _compat
 from orbit_lite._actors.registry import ActorGroup
 from orbit_lite._actors.transactions.driver import LocalRun

@@ -3,5 +3,5 @@
 A message's class alone decides its form: protobuf's bytes for a whole state (`states`), and protobuf's JSON in any
 other place (`protobuf_json`). `old_forms` reads what release 0.9.0 has saved instead.
 
-Only a program whose annotations name a message loads this package, and betterproto with it.
+Nodes and clients load this package at their start. Other processes load it, and betterproto, for their first message.
 """
