@@ -140,6 +140,8 @@ async def begin_runs(node: Any) -> None:
 
 async def write_shop() -> None:
     """Leave `shop`, its export, its backup with keys, and a following backup. Their runs are in the log's entries."""
+    from releases import shop  # noqa: PLC0415  # as above
+
     node = secure_node("shop")
     await open_shop(node)
     await node.consensus.take_snapshot()
@@ -157,6 +159,10 @@ async def write_shop() -> None:
     finally:
         follower.terminate()
         await follower.wait()
+    # The log's tail must have an entry of the newest version: a change that also releases the homes of actors.
+    for number in range(5):
+        await node.actors.deactivate_idle(now=time.monotonic() + 86_400)
+        await node.actor(shop.Till, "last").label("number", str(number))
 
 
 async def write_lone() -> None:
