@@ -38,7 +38,8 @@ def test_a_new_program_gets_no_warning_and_loads_no_old_code(tmp_path):
     outcome = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert (outcome.stdout, outcome.stderr) == (
         "orbit_lite._admin.status.old_forms "  # every `status` fills the fields that old clients read
-        "orbit_lite._compat orbit_lite._compat.old_calls orbit_lite._compat.paths orbit_lite._compat.relocated\n",
+        "orbit_lite._compat orbit_lite._compat.old_calls orbit_lite._compat.paths orbit_lite._compat.relocated "
+        "orbit_lite._values.messages.old_forms\n",  # it decides the form of each saved message
         "",
     )
 
