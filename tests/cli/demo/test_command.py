@@ -87,6 +87,14 @@ def test_kept_nodes_answer_until_the_demo_is_ended_and_leave_nothing(
     assert out.endswith("Money is conserved: 2 accounts hold 10.00, and each balance is right.\n")
 
 
+@pytest.mark.slow
+def test_a_single_node_is_announced_in_the_singular(orbit, tmp_path):
+    (tmp_path / "transfers.csv").write_text("from,to,amount\nAda,Bo,1\n", encoding="utf-8")
+    told = orbit("demo", "--input", tmp_path / "transfers.csv", "--nodes", "1", "--no-keep")
+    assert told.status == 0
+    assert "1 node runs " in told.err
+
+
 def test_a_leader_is_not_killed_where_no_majority_would_be_left(orbit: Orbit) -> None:
     told = orbit("demo", "--nodes", "2", "--kill")
     assert told.status == 2
