@@ -171,9 +171,10 @@ def names_tests(session: nox.Session) -> bool:
     return bool(session.posargs) and Path(session.posargs[0]).parts[:1] == ("tests",)
 
 
-def run_tests(session: nox.Session, *selections: str, command: str = IN_WORKERS) -> None:
+def run_tests(session: nox.Session, *selections: str, command: str = IN_WORKERS, is_whole: bool = True) -> None:
     """Run pytest once for each selection, also after a failure. A path after `--` replaces the selections."""
-    success = [0, NO_TESTS] if session.posargs else [0]  # `-k` may choose nothing of a selection
+    is_only_run = names_tests(session) or (is_whole and len(selections) == 1)
+    success = [0] if is_only_run or not session.posargs else [0, NO_TESTS]  # `-k` may choose tests of another run
     failed = []
     for selection in [""] if names_tests(session) else selections:
         words = [*shlex.split(f"{command} {selection}"), *session.posargs]
@@ -254,10 +255,10 @@ def cpython(session: nox.Session, name: str) -> None:
     else:
         command, with_django6 = "pytest", "tests/django -m 'django6 and not (server or upgrade)'"
         selections = [f"-m '{SHORT}' tests/values tests/actors/workflows/replay"]
-    run_tests(session, *selections, command=command)
+    run_tests(session, *selections, command=command, is_whole=False)
     if not names_tests(session):
         session.install("django>=6,<7", env=UNLOCKED)  # the locked Django must also run on Python 3.11
-        run_tests(session, with_django6, command=command)
+        run_tests(session, with_django6, command=command, is_whole=False)
 
 
 def path_from(session: nox.Session, *command: str, may_skip: bool = False) -> str:
