@@ -447,7 +447,7 @@ def lock(session: nox.Session) -> None:
     pins = Path(session.create_tmp(), "pins.txt")
     pins.write_bytes(subprocess.check_output([sys.executable, "scripts/generate", "--requirements"]))
     command = f"uv pip compile pyproject.toml -q --no-annotate --python-version {PYTHONS[0]}".split() + session.posargs
-    groups = (f"--group={name}" for name in PROJECT["dependency-groups"])
+    groups = (f"--group={name}" for name in PROJECT["dependency-groups"] if name != "pins")
     session.run(*command, "--universal", "--generate-hashes", "--all-extras", *groups, "-c", pins, "-o", LOCK)
     for name in LIBRARY_FOLDERS:
         sources = (LIBRARIES / "requirements.in", LIBRARIES / name / "requirements.in")

@@ -108,7 +108,7 @@ def test_the_lock_has_a_version_for_every_requirement() -> None:
     lists = [
         PROJECT["dependencies"],
         *PROJECT["optional-dependencies"].values(),
-        *SETTINGS["dependency-groups"].values(),
+        *(group for name, group in SETTINGS["dependency-groups"].items() if name != "pins"),  # `pins` is the lock
     ]
     wanted = [Requirement(text) for texts in lists for text in texts if isinstance(text, str)]
     missing = [
