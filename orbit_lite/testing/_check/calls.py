@@ -385,6 +385,7 @@ class Source:
                 return self._expressions.get((word, value), repr(value))
         fields = [f"{name}={self._value(item, word_of(name))}" for name, item in fields_of(value).items()]
         # An empty sub-message from the constructor may count as unset. Another library's message has only bytes.
-        if getattr(value, "_unknown_fields", True) or (word and not fields and not plan_of(type(value)).nullable):
+        needs_bytes = not isinstance(value, betterproto.Message) or value._unknown_fields
+        if needs_bytes or (word and not fields and not plan_of(type(value)).nullable):
             return f"{self._class(type(value))}.FromString({value.SerializeToString()!r})"
         return f"{self._class(type(value))}({', '.join(fields)})"

@@ -139,6 +139,7 @@ async def test_known_requests_are_sent_as_they_were_given():
     assert names == ["", *"012345678"]
 
 
+@pytest.mark.pypy  # there, google.protobuf is pure Python
 async def test_a_known_request_of_another_library_is_sent_and_shown():
     from google.protobuf.wrappers_pb2 import Int32Value
 
