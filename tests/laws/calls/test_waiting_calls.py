@@ -172,6 +172,7 @@ async def call(request):
 @pytest.mark.slow
 async def test_waiting_costs_next_to_nothing(call):
     tasks = await start(call, 2000)
+    gc.collect()  # on PyPy, a stuck queue collects garbage, and the finalizers of earlier tests' tasks would count
     with counting() as count:
         await asyncio.sleep(2)
     await cancel(tasks)
