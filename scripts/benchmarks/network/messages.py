@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from functools import partial
+from importlib.util import find_spec
 
 from benchmarks.processes import Process
 from benchmarks.run import OURS, Run, Step
@@ -31,6 +32,9 @@ CASES = (*OPERATIONS, JSON_CALL, GRPC_CALL)
 
 
 def messages(run: Run) -> Iterator[Step]:
+    if missing := [name for name in ("grpc_tools", "fastapi") if find_spec(name) is None]:
+        run.results.note(SCENARIO, OURS, f"not installed: {', '.join(missing)}")
+        return
     processes: list[Process] = []
 
     def start() -> None:
