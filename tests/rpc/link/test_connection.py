@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import TYPE_CHECKING
@@ -393,15 +394,17 @@ async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) ->
         client = Http2(Http2Config(), client=True, now=0.0)
         assert client.open_whole(REQUEST, b"12345") is not None
         give(made, bytes(client.take_output()))
+        time.sleep(0.001)  # a shorter round trip would not be saved, so a fast machine would measure less
         give(made, bytes.fromhex("000000040100000000"))  # our SETTINGS acknowledged
         return made
 
     transports = [Nowhere() for _ in range(500)]
+    connections = [None] * len(transports)  # this list is no part of a connection
     first = connected(Nowhere())
     gc.collect()
     tracemalloc.start()
     try:
-        connections = [connected(transport) for transport in transports]
+        connections[:] = map(connected, transports)
         gc.collect()
         used, _ = tracemalloc.get_traced_memory()
     finally:
