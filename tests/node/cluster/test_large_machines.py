@@ -128,6 +128,8 @@ async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(c
         await node.consensus.read()
         assert cluster.lines[name].all == cluster.lines[N1].all
         await node.consensus.take_snapshot()
+    while len(one.consensus.core.configuration.voters) < 3:  # noqa: ASYNC110  # two voters survive no stop
+        await asyncio.sleep(0.02)
 
     for name, kind in ((N2, "deleted"), (N3, "damaged")):
         await cluster.stop(name)
