@@ -401,18 +401,22 @@ async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) ->
     transports = [Nowhere() for _ in range(500)]
     connections = [None] * len(transports)  # this list is no part of a connection
     first = connected(Nowhere())
+    timers = len(loop._scheduled)
     gc.collect()
     tracemalloc.start()
     try:
         connections[:] = map(connected, transports)
         gc.collect()
-        used, _ = tracemalloc.get_traced_memory()
+        snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()
     assert all(connection.is_open and connection.is_idle for connection in connections)
     for connection in (first, *connections):
         connection.abort()
-    assert used / len(connections) < 3500
+    # The size of asyncio's timers depends on Python's version, so only their number counts.
+    assert len(loop._scheduled) - timers <= len(connections)
+    ours = snapshot.filter_traces([tracemalloc.Filter(False, "*/asyncio/*")])
+    assert sum(trace.size for trace in ours.traces) / len(connections) < 3243
 
 
 async def test_a_retired_connection_is_closed_by_the_client_once_it_has_read_all(
