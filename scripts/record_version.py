@@ -13,7 +13,7 @@ jobs.tar.xz    runs of jobs and of Django's tasks, and the shared secret of repl
 outbox.tar.xz  the table of Django's outbox in SQLite, and the runs of a busy node
 notes.tar.xz   the notes on where a project's runs are
 rests.tar.xz   a scheduled call that rests after crashes
-keepers.tar.xz protobuf messages in each place, saved by fresh processes that differ in their imports
+keepers.tar.xz protobuf messages in each place and each form, also with literal parts and with upgrades
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """
@@ -32,7 +32,7 @@ from pathlib import Path
 
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
-from releases import EARLIER, RELEASES, environment, keepers, python, unpack
+from releases import EARLIER, RELEASES, VERSIONS, environment, keepers, python, unpack
 from releases.fuse import CRASHED
 
 SCHEMA = "orbit_recorded"
@@ -123,16 +123,19 @@ def record_rests(code: Path, file: Path) -> None:
     raise SystemExit("the call that crashes its node has not begun to rest")
 
 
-def record_keepers(code: Path, file: Path) -> None:
-    """Record messages as release 0.9.0 saves them in each of its forms. No form of that release takes all values."""
+def record_keepers(commit: str, code: Path, file: Path) -> None:
+    """Record messages in each form that the release saves."""
     with tempfile.TemporaryDirectory() as files:
         folder = Path(files)
         keepers.generate(folder, code)
         keep = partial(keepers.run, folder, "releases.keepers", code=code, KEEPERS_NOW=str(keepers.RECORDED_AT))
-        keep("without-client", "a", "write", "read", KEEPERS_LACK="DefaultLetter")
-        for data_dir in ("with-client", "changed-without-client"):
-            keep(data_dir, "a", "write", "read", KEEPERS_LACK="items", KEEPERS_IMPORT="first")
-        keep("changed-without-client", "a", "visit", KEEPERS_LACK="items DefaultLetter")
+        if VERSIONS[commit] == "0.9.0":  # its form depends on the imports, and no form takes all values
+            keep("without-client", "a", "write", "read", KEEPERS_LACK="DefaultLetter")
+            for data_dir in ("with-client", "changed-without-client"):
+                keep(data_dir, "a", "write", "read", KEEPERS_LACK="items", KEEPERS_IMPORT="first")
+            keep("changed-without-client", "a", "visit", KEEPERS_LACK="items DefaultLetter")
+        else:
+            keep("all-forms", "a", "write", "read", KEEPERS_ALL_FORMS="1")
         for litter in (folder / "notes", *folder.rglob("__pycache__")):
             shutil.rmtree(litter, ignore_errors=True)
         pack(folder, file)
@@ -165,7 +168,7 @@ def main(commit: str = RELEASES[-1]) -> None:
         if commit in RELEASES[8:]:
             record_rests(code, folder / "rests.tar.xz")
         if commit in RELEASES[9:]:
-            record_keepers(code, folder / "keepers.tar.xz")
+            record_keepers(commit, code, folder / "keepers.tar.xz")
 
 
 if __name__ == "__main__":

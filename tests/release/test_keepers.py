@@ -11,15 +11,19 @@ pytest.importorskip("pydantic")
 
 pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
-#: What each data folder lacks, since release 0.9.0 could not save it with those imports.
-LACKING = {"without-client": "DefaultLetter", "with-client": "items", "changed-without-client": "items"}
+#: Each data folder, and the values in it. Release 0.9.0 could not save all values with the same imports.
+RECORDED = [
+    ("578f5569", "without-client", {"KEEPERS_LACK": "DefaultLetter"}),
+    ("578f5569", "with-client", {"KEEPERS_LACK": "items"}),
+    ("578f5569", "changed-without-client", {"KEEPERS_LACK": "items"}),
+    *((commit, "all-forms", {"KEEPERS_ALL_FORMS": "1"}) for commit in RELEASES[10:]),
+]
 
 
-@pytest.mark.parametrize("data_dir", LACKING)
-@pytest.mark.parametrize("commit", RELEASES[9:])
-def test_each_value_opens_whole_and_gets_protobufs_form_at_its_next_change(commit, data_dir, files_of):
+@pytest.mark.parametrize(("commit", "data_dir", "values"), RECORDED)
+def test_each_value_opens_whole_and_gets_protobufs_form_at_its_next_change(commit, data_dir, values, files_of):
     folder = files_of(commit, "keepers")
-    variables = {"KEEPERS_LACK": LACKING[data_dir], "KEEPERS_NOW": str(RECORDED_AT + 7200)}
+    variables = values | {"KEEPERS_NOW": str(RECORDED_AT + 7200)}
     run(folder, "releases.keepers", data_dir, "a", "read", "finish", "deliver", **variables)
     export = run(folder, "orbit_lite", "actors", "export", f"--data-dir={data_dir}", "--type=KeeperNoneLetter")
     assert json.loads(export.splitlines()[1])["state"]["field"] == {

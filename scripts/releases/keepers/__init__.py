@@ -33,6 +33,7 @@ message Letter {
   oneof address { string mail_address = 1; int32 post_box = 2; }
   google.protobuf.Struct body = 3; google.protobuf.Struct reply_form = 4; google.protobuf.Value mark = 5;
 }
+message Price { int64 amount = 1; }
 """
 
 

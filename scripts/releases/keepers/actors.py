@@ -1,4 +1,8 @@
-"""The values, and two actor types for each value. The variable KEEPERS_LACK lists values or `items` to leave out."""
+"""The values, and two actor types for each value.
+
+The variable KEEPERS_LACK lists values or `items` to leave out. KEEPERS_ALL_FORMS adds the values that need release
+0.10.0: messages with literal parts, and messages whose class has an upgrade.
+"""
 
 # The annotations are variables, and the generated packages exist only at run time.
 # mypy: disable-error-code="import-not-found, no-any-return, valid-type"
@@ -52,7 +56,19 @@ def _messages(style: str, made: Any, known: Any) -> dict[str, Any]:
         reply_form=known.Struct.from_dict({"fields": {}}),
         mark=known.Value.from_dict({"colour": "red"}),
     )
-    return {f"{style}Person": ada, f"{style}Account": account, f"{style}Letter": letter}
+    messages = {f"{style}Person": ada, f"{style}Account": account, f"{style}Letter": letter}
+    if os.environ.get("KEEPERS_ALL_FORMS"):
+        messages[f"{style}Price"] = made.Price(amount=500)
+        messages[f"{style}Literal"] = made.Account(
+            detail=known.Any(type_url="type.googleapis.com/never.Imported", value=b"\x08\x01"),
+            shown_fields=known.FieldMask(paths=["*"]),
+        )
+    return messages
+
+
+def count_in_cents(fields: dict[str, Any]) -> None:
+    """An upgrade that each saved Price has had. A reader that loses this fact gets a wrong amount."""
+    fields["amount"] *= 100
 
 
 _ALL = {
@@ -76,7 +92,7 @@ def _declare(name: str, expected: Any) -> tuple[Any, Any]:
     async def echo(value: kind) -> kind:
         return value
 
-    @actor(f"Whole{name}")
+    @actor(f"Whole{name}", upgrades=[count_in_cents] if name.endswith("Price") else [])
     class Whole:
         state: kind
 
