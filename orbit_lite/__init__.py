@@ -98,26 +98,56 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite.errors import TransactionInDoubt as TransactionInDoubt
     from orbit_lite.errors import UniqueViolation as UniqueViolation
     from orbit_lite.errors import WorkflowCancelled as WorkflowCancelled
+    from orbit_lite.model import Abort as Abort
+    from orbit_lite.model import Acknowledge as Acknowledge
     from orbit_lite.model import AddressableReference as AddressableReference
+    from orbit_lite.model import AppendEntriesRequest as AppendEntriesRequest
+    from orbit_lite.model import AppendEntriesResponse as AppendEntriesResponse
+    from orbit_lite.model import Commit as Commit
+    from orbit_lite.model import Int32Key as Int32Key
+    from orbit_lite.model import Int64Key as Int64Key
+    from orbit_lite.model import InvocationReason as InvocationReason
     from orbit_lite.model import Key as Key
     from orbit_lite.model import Message as Message
     from orbit_lite.model import NodeId as NodeId
     from orbit_lite.model import NodeInfo as NodeInfo
     from orbit_lite.model import NodeResolver as NodeResolver
+    from orbit_lite.model import NodeStatus as NodeStatus
+    from orbit_lite.model import NoKey as NoKey
+    from orbit_lite.model import Prepare as Prepare
+    from orbit_lite.model import QueryStatus as QueryStatus
+    from orbit_lite.model import RoutedUnicast as RoutedUnicast
+    from orbit_lite.model import StateType as StateType
+    from orbit_lite.model import StatusResponse as StatusResponse
+    from orbit_lite.model import StringKey as StringKey
     from orbit_lite.model import TransactionId as TransactionId
+    from orbit_lite.model import TransactionMessage as TransactionMessage
+    from orbit_lite.model import TransactionOperation as TransactionOperation
+    from orbit_lite.model import TransactionState as TransactionState
+    from orbit_lite.model import TransactionVote as TransactionVote
+    from orbit_lite.model import Unicast as Unicast
+    from orbit_lite.model import Vote as Vote
+    from orbit_lite.model import VoteRequest as VoteRequest
+    from orbit_lite.model import VoteResponse as VoteResponse
+    from orbit_lite.model import VoteType as VoteType
     from orbit_lite.node import NodeConfig as NodeConfig
     from orbit_lite.node import OrbitNode as OrbitNode
     from orbit_lite.raft import RaftConfig as RaftConfig
     from orbit_lite.raft import RaftConsensus as RaftConsensus
+    from orbit_lite.raft import RaftTransport as RaftTransport
     from orbit_lite.rpc import BalancedChannel as BalancedChannel
     from orbit_lite.rpc import BlockingChannel as BlockingChannel
     from orbit_lite.rpc import Channel as Channel
     from orbit_lite.rpc import ConnectionPool as ConnectionPool
+    from orbit_lite.rpc import PoolStats as PoolStats
     from orbit_lite.rpc import RetryConfig as RetryConfig
     from orbit_lite.rpc import Server as Server
     from orbit_lite.rpc import TransportConfig as TransportConfig
     from orbit_lite.services import GrpcRaftTransport as GrpcRaftTransport
     from orbit_lite.services import GrpcTransactionMessageSender as GrpcTransactionMessageSender
+    from orbit_lite.services import OrbitConnectionService as OrbitConnectionService
+    from orbit_lite.services import OrbitHealthService as OrbitHealthService
+    from orbit_lite.services import ServingStatus as ServingStatus
     from orbit_lite.services import start_raft_server as start_raft_server
 
 
@@ -163,10 +193,20 @@ _lazy.offer(
             "RunNotFound "
             "SubscriberTooSlow TimeoutError TransactionAborted TransactionInDoubt UniqueViolation WorkflowCancelled"
         ),
-        "orbit_lite.model": "AddressableReference Key Message NodeId NodeInfo NodeResolver TransactionId",
+        "orbit_lite.model": (
+            "Abort Acknowledge AddressableReference AppendEntriesRequest AppendEntriesResponse Commit Int32Key "
+            "Int64Key InvocationReason Key Message NoKey NodeId NodeInfo NodeResolver NodeStatus Prepare QueryStatus "
+            "RoutedUnicast StateType StatusResponse StringKey TransactionId TransactionMessage TransactionOperation "
+            "TransactionState TransactionVote Unicast Vote VoteRequest VoteResponse VoteType"
+        ),
         "orbit_lite.node": "NodeConfig OrbitNode",
-        "orbit_lite.raft": "RaftConfig RaftConsensus",
-        "orbit_lite.rpc": ("BalancedChannel BlockingChannel Channel ConnectionPool RetryConfig Server TransportConfig"),
-        "orbit_lite.services": "GrpcRaftTransport GrpcTransactionMessageSender start_raft_server",
+        "orbit_lite.raft": "RaftConfig RaftConsensus RaftTransport",
+        "orbit_lite.rpc": (
+            "BalancedChannel BlockingChannel Channel ConnectionPool PoolStats RetryConfig Server TransportConfig"
+        ),
+        "orbit_lite.services": (
+            "GrpcRaftTransport GrpcTransactionMessageSender OrbitConnectionService OrbitHealthService ServingStatus "
+            "start_raft_server"
+        ),
     },
 )

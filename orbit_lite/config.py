@@ -12,11 +12,11 @@ import difflib
 import math
 import operator
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from orbit_lite._text import path_of, trim
 from orbit_lite.errors import ConfigurationError, Status, quote
@@ -358,6 +358,27 @@ _BYTES = {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
 
 #: Seconds, a timedelta, or text such as "250ms".
 Duration = float | timedelta | str
+
+# The annotations of settings that convert their values.
+if TYPE_CHECKING:
+    _Read = TypeVar("_Read")
+    _Given = TypeVar("_Given")
+
+    class _Converted(Generic[_Read, _Given]):
+        """Tells type checkers that a dataclass's constructor takes `_Given` for a field that reads as `_Read`."""
+
+        def __get__(self, config: object, owner: object = None) -> _Read: ...
+        def __set__(self, config: object, value: _Given) -> None: ...
+
+    _Seconds = _Converted[float, Duration]
+    _OptionalSeconds = _Converted[float | None, Duration | None]
+    _Names = _Converted[frozenset[str], Collection[str]]
+    _Statuses = _Converted[frozenset[Status], set[Status] | frozenset[Status] | Collection[str]]
+else:
+    _Seconds = float
+    _OptionalSeconds = float | None
+    _Names = frozenset[str]
+    _Statuses = frozenset[Status]
 
 
 def seconds_of(value: object, name: str) -> float:

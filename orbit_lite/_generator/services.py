@@ -11,6 +11,8 @@ from orbit_lite._generator.scope import Scope, block, listed
 from orbit_lite.codec.declarations import option
 from orbit_lite.codec.descriptors import MethodDescriptor
 
+_EMPTY = "google.protobuf.Empty"
+
 
 def service_classes(scope: Scope, full_name: str, service: pb.ServiceDescriptorProto) -> str:
     """Return the source of a service's stub class and of its base class."""
@@ -19,16 +21,21 @@ def service_classes(scope: Scope, full_name: str, service: pb.ServiceDescriptorP
     in_stub = names.of_attributes((method.name for method in methods), names.OF_STUBS)
     in_base = names.of_attributes(method.name for method in methods)
     calls, handlers, routes = scope.docstring(full_name), scope.docstring(full_name), []
+    signatures = []
     const = scope.module("grpclib.const")
     for method, descriptor in zip(methods, service.method, strict=True):
         start = scope.docstring(f"{full_name}.{method.name}")[:1]
         handlers += _handlers(scope, method, in_base[method.name], start)
         if option(descriptor, "deprecated", False):
             start.append(f"{scope.runtime}.deprecated('{stub.removesuffix('Stub')}.{in_stub[method.name]}')")
-        calls += [_call(scope, method, in_stub, start), ""]
-        route = [f"self.__rpc_{in_base[method.name]}", f"{const}.Cardinality.{_cardinality(method).upper()}"]
+        calls += [_call(scope, method, in_stub[method.name], start), ""]
+        cardinality = f"{const}.Cardinality.{_cardinality(method).upper()}"
+        route = [f"self.__rpc_{in_base[method.name]}", cardinality]
         types = scope.type(method.input_type), scope.type(method.output_type)
         routes.append(listed(f"{method.path!r}: {const}.Handler(", [*route, *types]))
+        signatures.append(listed(f"{in_stub[method.name]!r}: (", [repr(method.path), cardinality, *types]))
+    # For `open_call`. It is a function, since the classes of other packages exist only after the import.
+    calls.append(block(f"def __methods__(self) -> {scope.module('typing')}.Any", [listed("return {", signatures, "}")]))
     mapping, key = (scope.builtin(name, in_base.values()) for name in ("dict", "str"))
     head = f"def __mapping__(self) -> '{mapping}[{key}, {const}.Handler]'"
     handlers.append(block(head, [listed("return {", routes, "}")]))
@@ -45,18 +52,27 @@ def _hint(scope: Scope, type_name: str, streams: bool, *containers: str) -> str:
     return repr(" | ".join(f"{scope.module('typing')}.{one}[{cls}]" for one in containers) if streams else cls)
 
 
-def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], start: list[str]) -> str:
+def _call(scope: Scope, method: MethodDescriptor, attribute: str, start: list[str]) -> str:
     """Return the source of the stub's method for one RPC.
 
     Args:
-        attributes: the Python names of all methods of the stub, by their names in the .proto file.
+        attribute: the method's Python name.
         start: the first lines of the method's body, such as its docstring.
     """
     request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
     taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterable", "Iterable")
-    returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")
+    returned = scope.type(method.output_type)
+    if method.server_streaming:
+        returned = f"{scope.module('typing')}.AsyncGenerator[{returned}, None]"
+    if not method.client_streaming:
+        expected = scope.type(method.input_type)
+        if method.input_type == _EMPTY:
+            taken = f"'{expected} | None' = None"
+            start = [*start, block(f"if {request} is None", [f"{request} = {expected}()"])]
+        check = listed(f"{scope.runtime}.check_request(", [repr(method.path), request, expected])
+        start = [*start, block(f"if {request}.__class__ is not {expected}", [check])]
     options = {
-        "timeout": f"'{scope.builtin('float', attributes.values())} | None'",
+        "timeout": f"'{scope.module('orbit_lite.config')}.Duration | None'",
         "deadline": f"{scope.module('typing')}.Any",  # grpclib's or ours
         "metadata": f"'{scope.runtime}.MetadataLike | None'",
     }
@@ -69,7 +85,7 @@ def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], st
         body = [listed(f"_replies = self._{_cardinality(method)}(", arguments), closing]
     else:
         body = [listed(f"return await self._{_cardinality(method)}(", arguments)]
-    return block(listed(f"async def {attributes[method.name]}(", parameters, f") -> {returned}"), start + body)
+    return block(listed(f"async def {attribute}(", parameters, f") -> {returned!r}"), start + body)
 
 
 def _handlers(scope: Scope, method: MethodDescriptor, name: str, start: list[str]) -> Iterator[str]:
@@ -87,6 +103,11 @@ def _handlers(scope: Scope, method: MethodDescriptor, name: str, start: list[str
         body.append(f"yield {scope.type(method.output_type)}()  # type: ignore[unreachable, unused-ignore]")
         handler.append(f"await self._call_rpc_handler_server_stream(self.{name}, stream, request)")
     else:
-        handler += [f"response = await self.{name}(request)", "await stream.send_message(response)"]
+        handler.append(f"response = await self.{name}(request)")
+        if method.output_type == _EMPTY:
+            returned = f"'{scope.type(_EMPTY)} | None'"
+            handler.append(block("if response is None", [f"response = {scope.type(_EMPTY)}()"]))
+        handler.append("await stream.send_message(response)")
+    yield f"@{scope.runtime}.handler"
     yield block(listed(f"async def {name}(", ["self", f"{request}: {taken}"], f") -> {returned}"), body) + "\n"
     yield block(f"async def __rpc_{name}(self, stream: {scope.module('typing')}.Any) -> None", handler) + "\n"

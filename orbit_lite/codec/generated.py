@@ -8,16 +8,17 @@ from __future__ import annotations
 import dataclasses
 import importlib
 import inspect
+import logging
 import warnings
 from abc import ABC
 from collections.abc import AsyncIterable, Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, Self, TypeVar, dataclass_transform
 
 import betterproto
 
 from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.message import Message
-from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField
+from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField, recorded_name
 from orbit_lite.codec.stub import ServiceStub
 
 __all__ = [
@@ -27,14 +28,17 @@ __all__ = [
     "NullableMessage",
     "ServiceBase",
     "ServiceStub",
+    "check_request",
     "deprecated",
     "enum",
     "field",
+    "handler",
     "message",
 ]
 
 T = TypeVar("T")
-MetadataLike = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
+Q = TypeVar("Q")
+R = TypeVar("R")
 
 if TYPE_CHECKING:
     from enum import IntEnum
@@ -48,8 +52,18 @@ if TYPE_CHECKING:
         @classmethod
         def from_string(cls, name: str) -> Self: ...
 
+    class _Metadata(Protocol):
+        """A stand-in for `orbit_lite.rpc.Metadata`, which this package must not import."""
+
+        def items(self) -> tuple[tuple[str, str | bytes], ...]: ...
+
+    MetadataLike = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]] | _Metadata
 else:
     Enum = betterproto.Enum
+    MetadataLike = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
+
+#: The paths of the methods about which `check_request` has warned.
+_warned: set[str] = set()
 
 #: An extra entry for `__dataclass_fields__`, by which `dataclasses.replace` keeps a message's unknown fields: `replace`
 #: passes every entry to the constructor. `fields` and `asdict` hide it, since `dataclass` has not made it.
@@ -179,6 +193,27 @@ def _pydantic_schema(cls: Any, _source: object, _handler: object) -> Any:
 def deprecated(name: str) -> None:
     """Warn that a deprecated message, field or method is used."""
     warnings.warn(f"{name} is deprecated", DeprecationWarning, stacklevel=2)
+
+
+def check_request(path: str, request: object, expected: type) -> None:
+    """Warn, once for each method, if a stub's request is a message of another protobuf type than `expected`.
+
+    A class that does not know its name in the .proto file passes, and so does another class for the same type.
+    """
+    found = recorded_name(type(request))
+    wanted = recorded_name(expected)
+    if found and wanted and found != wanted and path not in _warned:
+        _warned.add(path)
+        problem = "%s takes %s, but the request is %s. It is sent anyway, and the server may misread its fields"
+        logging.getLogger("orbit_lite.rpc").warning(problem, path, wanted, found)
+
+
+def handler(method: Callable[[T, Q], R]) -> Callable[[T, Q], R]:
+    """Return a base class's method unchanged. Type checkers then let an override give the request any name.
+
+    A positional-only parameter would do that too, but break the programs that pass the request by its name.
+    """
+    return method
 
 
 class ServiceBase(ABC):  # noqa: B024  # as betterproto's, so that users' services can have abstract methods

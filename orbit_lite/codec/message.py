@@ -22,7 +22,7 @@ import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from math import isnan
-from typing import Any, Self, TypeVar, cast, get_type_hints
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, get_type_hints
 
 import betterproto
 
@@ -122,7 +122,8 @@ class Message(betterproto.Message):
     _orbit_mask = cast(dict[str, None], {})  # has the names of the fields that hold messages
 
     # Without a Python hook, CPython reads attributes without a call.
-    __getattribute__ = object.__getattribute__
+    if not TYPE_CHECKING:  # pyright would accept any attribute
+        __getattribute__ = object.__getattribute__
 
     def __init_subclass__(cls, **keywords: object) -> None:
         super().__init_subclass__(**keywords)

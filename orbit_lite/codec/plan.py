@@ -324,6 +324,12 @@ def changed(message: M, /, **changes: Any) -> M:
     return made
 
 
+def recorded_name(cls: type) -> str:
+    """Return the .proto name that a message class of our generator or of google.protobuf records, or else ""."""
+    name = getattr(cls, "_full_name", None) or getattr(getattr(cls, "DESCRIPTOR", None), "full_name", None)
+    return name if isinstance(name, str) else ""
+
+
 def names_apart(first: type, second: type) -> tuple[str, str]:
     """Return the names of two classes, for an error message. If the names are equal, qualify each with its module."""
     if first.__name__ != second.__name__:

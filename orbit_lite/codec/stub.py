@@ -12,6 +12,8 @@ from typing import Any, TypeVar, cast
 
 import betterproto
 
+from orbit_lite.config import Duration
+
 __all__ = ["ServiceStub"]
 
 T = TypeVar("T", bound=betterproto.Message)
@@ -25,9 +27,9 @@ class ServiceStub(betterproto.ServiceStub):
     """
 
     def __init__(
-        self, channel: Any, *, timeout: float | None = None, deadline: Any = None, metadata: Any = None
+        self, channel: Any, *, timeout: Duration | None = None, deadline: Any = None, metadata: Any = None
     ) -> None:
-        super().__init__(channel, timeout=timeout, deadline=deadline, metadata=metadata)
+        super().__init__(channel, timeout=timeout, deadline=deadline, metadata=metadata)  # type: ignore[arg-type]  # our channels take any duration
         self._whole = getattr(channel, "unary_unary", None)
 
     def _unary_unary(
@@ -36,7 +38,7 @@ class ServiceStub(betterproto.ServiceStub):
         request: Any,
         response_type: type[T],
         *,
-        timeout: float | None = None,
+        timeout: Any = None,
         deadline: Any = None,
         metadata: Any = None,
     ) -> Coroutine[Any, Any, T]:

@@ -4,12 +4,14 @@ Each limit stops a known attack: rapid reset (CVE-2023-44487), MadeYouReset (CVE
 PING, SETTINGS and empty frames (CVE-2019-9511 to 9518), HPACK bombs. A well-behaved peer does not reach them.
 """
 
+# ruff: noqa: RUF009  # the calls declare fields
+
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from orbit_lite import _compat
-from orbit_lite.config import Config, flag, number, seconds, size, whole
+from orbit_lite.config import Config, _OptionalSeconds, _Seconds, flag, number, seconds, size, whole
 from orbit_lite.errors import ConfigurationError
 
 __all__ = ["Http2Config"]
@@ -68,16 +70,16 @@ class Http2Config(Config):
     max_continuations: int = whole(8, 0, 1 << 20)
     """CONTINUATION frames of one header block."""
 
-    preface_timeout: float = seconds(10.0)
+    preface_timeout: _Seconds = seconds(10.0)
     """Time for the peer's connection preface."""
 
-    settings_timeout: float = seconds(10.0)
+    settings_timeout: _Seconds = seconds(10.0)
     """Time for the acknowledgement of our SETTINGS."""
 
-    header_timeout: float = seconds(10.0)
+    header_timeout: _Seconds = seconds(10.0)
     """Time to complete a header block."""
 
-    frame_timeout: float = seconds(30.0)
+    frame_timeout: _Seconds = seconds(30.0)
     """Time to complete a frame."""
 
     reset_burst: int = whole(DefaultLimit(200), 0, 1 << 31)
@@ -98,10 +100,10 @@ class Http2Config(Config):
     max_settings: int = whole(32, 1, 1 << 20)
     """Entries of one SETTINGS frame."""
 
-    ping_interval: float | None = seconds(300.0, none="off")
+    ping_interval: _OptionalSeconds = seconds(300.0, none="off")
     """Shortest time between PINGs of a peer without open streams; None = any (gRFC A9)."""
 
-    ping_interval_with_streams: float = seconds(10.0)
+    ping_interval_with_streams: _Seconds = seconds(10.0)
     """Shortest time between the PINGs of a peer that has open streams."""
 
     ping_strikes: int = whole(2, 0, 1 << 31)

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from orbit_lite import _lazy
 
 if TYPE_CHECKING:
+    from orbit_lite.rpc.client._open_call import open_call as open_call
     from orbit_lite.rpc.client.balance.channel import BalancedChannel as BalancedChannel
     from orbit_lite.rpc.client.balance.resolve import Address as Address
     from orbit_lite.rpc.client.blocking import BlockingChannel as BlockingChannel
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
 _lazy.offer(
     __name__,
     {
+        "orbit_lite.rpc.client._open_call": "open_call",
         "orbit_lite.rpc.client.balance.channel": "BalancedChannel",
         "orbit_lite.rpc.client.balance.resolve": "Address",
         "orbit_lite.rpc.client.blocking": "BlockingChannel BlockingStub Replies",

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextvars
 import ipaddress
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Protocol
@@ -76,8 +76,10 @@ class Peer:
 
 
 class Answering(Protocol):
-    """The part of `ServerCall` that a `CallContext` uses to send a handler's response metadata to the client."""
+    """The part of `ServerCall` that a `CallContext` uses."""
 
+    @property
+    def is_over(self) -> bool: ...
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
     async def send_initial_metadata(self) -> None: ...
@@ -104,8 +106,16 @@ class CallContext:
     """The call that is being served. The reference is weak because the call refers to this context."""
     identity: Caller | None = None
     """The caller, identified by a certificate or a token; None if the server does not authenticate."""
-    asgi_scope: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
+    asgi_scope: MutableMapping[str, Any] | None = field(default=None, repr=False, compare=False)
     """The ASGI scope of the HTTP request, with what the host application has put there; None for a native call."""
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the caller has left, the deadline has passed, or the call has ended. Any thread may read this."""
+        if self.served is None:
+            return False
+        served = self.served()
+        return served is None or served.is_over
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None:
         """Send this metadata before the first reply. Raises MetadataError, and Internal if the first reply was sent."""

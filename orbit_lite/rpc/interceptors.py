@@ -16,14 +16,15 @@ and left when the call has ended. If the interceptor raises before that, its exc
     Channel(host, port, interceptors=[timed])
 
 The first interceptor is the outermost. A client's interceptor may replace `call.metadata` until the call is sent. A
-server's interceptor refuses the call by raising an RpcError: the handler does not run.
+server's interceptor refuses the call by raising an RpcError: the handler does not run. It may first read a single
+request by `await call.recv_message()`, which the handler still gets.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.method import Method
@@ -39,8 +40,11 @@ class InterceptedCall(Protocol):
     def method(self) -> Method: ...
     @property
     def metadata(self) -> Metadata: ...
+    @metadata.setter
+    def metadata(self, metadata: Metadata) -> None: ...
     @property
     def deadline(self) -> Deadline | None: ...
 
 
-Interceptor: TypeAlias = Callable[[InterceptedCall], AbstractAsyncContextManager[None]]
+#: Its parameter may be annotated with `ServerCall`, with `ClientCall`, or for both sides with `InterceptedCall`.
+Interceptor: TypeAlias = Callable[[Any], AbstractAsyncContextManager[object]]

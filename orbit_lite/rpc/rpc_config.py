@@ -4,6 +4,8 @@
 `PoolConfig` and `ServerConfig` hold what is constant or missing in Orbit-RS.
 """
 
+# ruff: noqa: RUF009  # the calls declare fields
+
 from __future__ import annotations
 
 from dataclasses import dataclass, fields, replace
@@ -12,6 +14,10 @@ from functools import lru_cache
 from orbit_lite.config import (
     TEXT,
     Config,
+    _Names,
+    _OptionalSeconds,
+    _Seconds,
+    _Statuses,
     choice,
     flag,
     names,
@@ -67,19 +73,19 @@ class TransportConfig(Config):
     """Maximum connections that a pool opens to one endpoint. The pool opens a further connection only when all open
     connections are full."""
 
-    connect_timeout: float = seconds(5.0, 0.001, 3600.0)
+    connect_timeout: _Seconds = seconds(5.0, 0.001, 3600.0)
     """Time for name resolution, TCP and TLS of one connection."""
 
-    request_timeout: float = seconds(30.0, 0.001)
+    request_timeout: _Seconds = seconds(30.0, 0.001)
     """Time limit of a unary call, all attempts included, if the caller sets none. Actor calls use `invocation_timeout`
     instead, and Raft's requests have 10 s."""
 
-    keep_alive_interval: float | None = seconds(DefaultInterval(30.0), SHORTEST_KEEP_ALIVE, none="off")
+    keep_alive_interval: _OptionalSeconds = seconds(DefaultInterval(30.0), SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection with open calls; None = never. At least 10 s. The server must
     permit an interval that you set (gRFC A8). If you set none, a channel or pool repeats a PING only after a reply or
     five minutes; nodes and their clients do not wait for that."""
 
-    keep_alive_timeout: float | None = seconds(10.0, 0.1, 3600.0, none="off", also=("ORBIT_KEEPALIVE_TIMEOUT",))
+    keep_alive_timeout: _OptionalSeconds = seconds(10.0, 0.1, 3600.0, none="off", also=("ORBIT_KEEPALIVE_TIMEOUT",))
     """Time to answer a PING before the connection is closed; None = 20 s (gRFC A8). A shorter loss of packets ends
     no call: if packets were lost, open calls wait a little over twice as long."""
 
@@ -95,19 +101,19 @@ class TransportConfig(Config):
     actor calls are retried for as long as a failover takes, at most 2 s apart. Raft and the etcd client always
     retry."""
 
-    retry_backoff_initial: float = seconds(0.1, 0.0, 3600.0)
+    retry_backoff_initial: _Seconds = seconds(0.1, 0.0, 3600.0)
     """Upper bound of the delay before the first retry."""
 
     retry_backoff_multiplier: float = number(2.0, 1.0, 100.0)
     """Factor by which the upper bound of the delay grows with each further retry."""
 
-    tcp_keepalive: float | None = seconds(10.0, 1.0, 32767.0, none="off")
+    tcp_keepalive: _OptionalSeconds = seconds(10.0, 1.0, 32767.0, none="off")
     """Idle time after which the operating system probes a TCP connection; None = it does not."""
 
     http2_adaptive_window: bool = flag(True)
     """Let receive windows follow the measured bandwidth-delay product, from 1 MiB a stream up to 16 MiB."""
 
-    attempt_timeout: float | None = seconds(None, 0.001, none="off")
+    attempt_timeout: _OptionalSeconds = seconds(None, 0.001, none="off")
     """Time after which a pool cancels an attempt and retries the call; None = never. It applies only to transaction
     messages and idempotent unary calls, and never to their last attempt. Actor calls, and methods that are hedged or
     have a retryPolicy, ignore it."""
@@ -136,7 +142,7 @@ class RetryConfig(Config):
     The number of attempts, the first delay and its growth are set in `TransportConfig` instead.
     """
 
-    backoff_max: float = seconds(5.0, 0.0, 3600.0)
+    backoff_max: _Seconds = seconds(5.0, 0.0, 3600.0)
     """Upper bound of every delay."""
 
     jitter: float = number(1.0, 0.0, 1.0)
@@ -149,15 +155,15 @@ class RetryConfig(Config):
     budget_ratio: float = number(0.1, 0.0, 1.0)
     """Tokens that each success returns: 0.1 allows one retry per ten calls in the long run."""
 
-    idempotent_methods: frozenset[str] = names()
+    idempotent_methods: _Names = names()
     """Methods that are retried even if they may have run already: `/package.Service/Method`, or `/Type/method` of an
     actor."""
 
-    hedging_delay: float | None = seconds(None, 0.0, 3600.0, none="off")
+    hedging_delay: _OptionalSeconds = seconds(None, 0.0, 3600.0, none="off")
     """Time without a reply after which a balanced channel or a client sends an idempotent unary call to a second
     endpoint; None = never."""
 
-    retryable_codes: frozenset[Status] = statuses(
+    retryable_codes: _Statuses = statuses(
         frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.RESOURCE_EXHAUSTED})
     )
     """Statuses after which a retry may help; all others end the call."""
@@ -180,16 +186,16 @@ class BreakerConfig(Config):
     """How many failures in a row open an endpoint's circuit breaker; None = it never opens. Calls that ran at the same
     time count as one failure."""
 
-    failure_codes: frozenset[Status] = statuses(frozenset({Status.UNAVAILABLE}))
+    failure_codes: _Statuses = statuses(frozenset({Status.UNAVAILABLE}))
     """Statuses that count as failures of the endpoint, besides lost connections. Errors of actors never count."""
 
-    open_time: float = seconds(1.0, 0.001, 3600.0)
+    open_time: _Seconds = seconds(1.0, 0.001, 3600.0)
     """Time until an open breaker admits a probe. It doubles each time the probe fails."""
 
-    max_open_time: float = seconds(10.0, 0.001, 3600.0)
+    max_open_time: _Seconds = seconds(10.0, 0.001, 3600.0)
     """Upper bound of `open_time` as it doubles."""
 
-    recovery_time: float = seconds(10.0, 0.0, 3600.0)
+    recovery_time: _Seconds = seconds(10.0, 0.0, 3600.0)
     """Time in which a recovered endpoint ramps up from a tenth to its full share of balanced calls."""
 
     latency_tolerance: float | None = number(None, 1.1, 1000.0, none="off")
@@ -213,20 +219,20 @@ class PoolConfig(Config):
     soft_stream_limit: int = whole(100, 1, 1_000_000)
     """Open calls at which a connection counts as saturated, unless the peer's own limit is lower."""
 
-    max_idle: float = seconds(600.0)
+    max_idle: _Seconds = seconds(600.0)
     """Idle time after which a connection is closed, and an endpoint without connections is forgotten."""
 
-    max_age: float = seconds(3600.0, 1.0)
+    max_age: _Seconds = seconds(3600.0, 1.0)
     """Age after which a connection takes no new calls. It is closed when its open calls have ended."""
 
-    cleanup_interval: float = seconds(300.0, 0.001)
+    cleanup_interval: _Seconds = seconds(300.0, 0.001)
     """Time between two searches for connections to close."""
 
-    redial_initial: float = seconds(0.1, 0.0, 3600.0)
+    redial_initial: _Seconds = seconds(0.1, 0.0, 3600.0)
     """Delay before a failed endpoint is dialled again, varied by a fifth. It suits connections between nodes; gRPC's
     connection backoff begins with 1 s."""
 
-    redial_max: float = seconds(1.0, 0.0, 3600.0)
+    redial_max: _Seconds = seconds(1.0, 0.0, 3600.0)
     """Maximum redial delay. The delay grows by a factor of 1.6 with each failure in a row; gRPC stops at 120 s."""
 
     policy: str = setting("least_request", choice(POLICIES))
@@ -235,7 +241,7 @@ class PoolConfig(Config):
     service_config: str | None = setting(None, TEXT)
     """gRPC's service config as JSON, for balanced channels that have none of their own."""
 
-    resolve_interval: float = seconds(30.0, 0.01)
+    resolve_interval: _Seconds = seconds(30.0, 0.01)
     """Time between two lookups of a `dns:///` name. A connection that fails causes a lookup within a second."""
 
     def _check_together(self) -> None:
@@ -266,27 +272,27 @@ class ServerConfig(Config):
     """Maximum calls that run at once on one connection. The server refuses further calls, which are safe to retry. For
     comparison, Go allows 250, hyper 200 and nginx 128."""
 
-    handshake_timeout: float = seconds(10.0, 0.1, 3600.0)
+    handshake_timeout: _Seconds = seconds(10.0, 0.1, 3600.0)
     """Time for the TLS handshake, and again for the HTTP/2 preface."""
 
     max_handshakes: int = whole(200, 1, 10_000_000)
     """Maximum TLS handshakes at a time. Above this, the server picks the host with the most handshakes, and drops that
     host's oldest handshake."""
 
-    keep_alive_interval: float | None = seconds(7200.0, SHORTEST_KEEP_ALIVE, none="off")
+    keep_alive_interval: _OptionalSeconds = seconds(7200.0, SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection; None = never (gRFC A9)."""
 
-    keep_alive_timeout: float = seconds(20.0, 0.1, 3600.0)
+    keep_alive_timeout: _Seconds = seconds(20.0, 0.1, 3600.0)
     """Time to answer a PING before the connection is closed (gRFC A9)."""
 
-    tcp_keepalive: float | None = seconds(10.0, 1.0, 32767.0, none="off")
+    tcp_keepalive: _OptionalSeconds = seconds(10.0, 1.0, 32767.0, none="off")
     """Idle time after which the operating system probes a TCP connection; None = it does not."""
 
-    stall_timeout: float | None = seconds(None, 0.1, none="off")
+    stall_timeout: _OptionalSeconds = seconds(None, 0.1, none="off")
     """Time that a reply waits for a client that does not read, before the server resets the call; None = for ever. A
     client that reads slowly can look the same for minutes."""
 
-    receive_timeout: float | None = seconds(None, 0.1, none="off")
+    receive_timeout: _OptionalSeconds = seconds(None, 0.1, none="off")
     """Time in which a request's message must arrive after its first byte; None = no limit. Each 4 KiB that arrive add
     one second. For a unary request, the time runs from the start of the call."""
 
@@ -305,14 +311,14 @@ class ServerConfig(Config):
     this, the largest stream on the connection that holds most fails with RESOURCE_EXHAUSTED (CVE-2019-9511). Large
     messages may exceed it while their connections make progress."""
 
-    max_queue_time: float | None = seconds(1.0, 0.001, 3600.0, none="off")
+    max_queue_time: _OptionalSeconds = seconds(1.0, 0.001, 3600.0, none="off")
     """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the
     late calls. It never refuses calls of Raft, health checks, transactions or operators."""
 
     report_load: bool = flag(False)
     """Report calls, errors and CPU time per second to clients, for their `weighted` policy (ORCA, gRFC A51)."""
 
-    cancel_grace: float = seconds(5.0, 0.0, 3600.0)
+    cancel_grace: _Seconds = seconds(5.0, 0.0, 3600.0)
     """Time for the cleanup of a cancelled handler before the server stops waiting for it."""
 
     compression: str | None = setting(None, COMPRESSION)
@@ -323,14 +329,14 @@ class ServerConfig(Config):
     connection if no connection is idle. The default is three quarters of the files that the process may open, and at
     most 10,000."""
 
-    max_connection_idle: float | None = seconds(300.0, 0.1, none="off")
+    max_connection_idle: _OptionalSeconds = seconds(300.0, 0.1, none="off")
     """Time without calls after which the server closes a connection by GOAWAY; None = never."""
 
-    max_connection_age: float | None = seconds(None, 0.1, none="off")
+    max_connection_age: _OptionalSeconds = seconds(None, 0.1, none="off")
     """Age at which the server asks a client to reconnect, by GOAWAY; None = never. The age varies by a tenth, and
     running calls finish first."""
 
-    max_connection_age_grace: float | None = seconds(None, none="off")
+    max_connection_age_grace: _OptionalSeconds = seconds(None, none="off")
     """Time that running calls get to finish after `max_connection_age`; None = no limit."""
 
     http2: Http2Config = section(Http2Config, without=("max_concurrent_streams", "preface_timeout", "request_budget"))
@@ -341,7 +347,7 @@ class ServerConfig(Config):
     """Maximum handlers with `in_thread` that run at once. Further calls of such handlers wait for a thread, until their
     deadline. A stream keeps its thread until it ends."""
 
-    max_thread_wait: float | None = seconds(None, 0.001, 3600.0, none="off")
+    max_thread_wait: _OptionalSeconds = seconds(None, 0.001, 3600.0, none="off")
     """How long a call may wait for a thread; None = until its deadline. After that, the server refuses the call with
     `LoadShed`."""
 

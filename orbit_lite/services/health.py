@@ -15,9 +15,9 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Hashable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Generator, Hashable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Self
+from typing import Any, Self
 
 from orbit_lite.errors import OverloadedError, quote
 from orbit_lite.rpc import NotFound, ResourceExhausted, current_call
@@ -77,11 +77,15 @@ class HealthState:
         self.refresh()
         return self._statuses.get(service)
 
-    def set(self, service: str, status: ServingStatus) -> None:
+    def set(self, service: str, status: ServingStatus | int) -> None:
         """Set the health status of `service`. If the status has changed, notify the service's watchers.
 
         After a call of `drain`, SERVING is stored as NOT_SERVING.
+
+        Args:
+            status: a `ServingStatus`, or a member of a generated enum with the same numbers.
         """
+        status = ServingStatus(status)
         if self._is_draining and status is ServingStatus.SERVING:
             status = ServingStatus.NOT_SERVING
         if self._statuses.get(service) is status:
@@ -191,6 +195,13 @@ class HealthWatch:
         self._state._watches.discard(self)  # the two classes belong together
 
 
+class _Done:
+    """An awaitable that has nothing left to do. Unlike a coroutine, it need not be awaited."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
+
+
 class OrbitHealthService(ClosingService, shared.HealthServiceBase):
     """Implements Orbit-RS's health protocol, `orbit.shared.HealthService`, with its methods Check and Watch.
 
@@ -201,9 +212,10 @@ class OrbitHealthService(ClosingService, shared.HealthServiceBase):
     def __init__(self, state: HealthState | None = None) -> None:
         self.state = HealthState() if state is None else state
 
-    def set_serving_status(self, status: ServingStatus) -> None:
-        """Set the health status of the whole process, as Orbit-RS's method of this name does."""
+    def set_serving_status(self, status: ServingStatus | int) -> Any:  # so that it also passes for `-> None`
+        """Set the health status of the whole process at once. You may await the result, as in Orbit-RS."""
         self.state.set("", status)
+        return _Done()
 
     async def check(self, health_check_request: shared.HealthCheckRequest) -> shared.HealthCheckResponse:
         """Return the health status of the requested service, or SERVICE_UNKNOWN if it was never given one."""

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
+from grpclib.events import RecvMessage, listen
 
-from orbit_lite.rpc import Channel, ConnectionPool, NotFound, PermissionDenied, Server
+from orbit_lite.rpc import Channel, ConnectionPool, Internal, NotFound, PermissionDenied, Server
 
 pytestmark = pytest.mark.quick
 
@@ -125,3 +126,25 @@ async def test_one_that_cannot_be_entered_leaves_those_before_it_and_nothing_is_
             assert channel.open_streams == 0
         assert server.stats.calls == 0
     assert notes[1:] == ["client RuntimeError", "client left"]
+
+
+@asynccontextmanager
+async def read_request(call):
+    with suppress(Internal):
+        await call.recv_message()
+    yield
+
+
+async def test_a_listener_hears_once_of_a_request_that_interceptors_read(serve):
+    async def mark(event):
+        event.message = StringValue(f"{event.message.value}!")
+
+    served = await serve(echo, interceptors=[read_request, read_request])
+    listen(served.server, RecvMessage, mark)
+    assert (await served.unary("a")).count("!") == 1
+
+
+async def test_a_broken_request_fails_although_an_interceptor_has_caught_its_error(serve):
+    served = await serve(echo, interceptors=[read_request])
+    with pytest.raises(Internal, match="the request"):
+        await served.channel.unary_unary("/test.Echo/Call", b"\xff", StringValue)

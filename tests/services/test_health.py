@@ -232,3 +232,12 @@ async def test_a_watcher_that_is_cancelled_while_it_does_not_read_leaves_nothing
     with pytest.raises(asyncio.CancelledError):
         await call
     assert repr(service.state) == "<HealthState 1 of 1 serving, 0 watches>"
+
+
+async def test_a_status_is_set_at_once_also_by_the_generated_enum_and_may_be_awaited():
+    service = OrbitHealthService()
+    service.set_serving_status(shared.HealthCheckResponseServingStatus.UNKNOWN)
+    assert service.state.get("") is ServingStatus.UNKNOWN
+    service.state.drain()
+    await service.set_serving_status(shared.HealthCheckResponseServingStatus.SERVING)
+    assert service.state.get("") is ServingStatus.NOT_SERVING

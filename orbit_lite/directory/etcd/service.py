@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
-from typing import Any, cast
+from typing import Any
 
 from orbit_lite.directory.etcd.keys import Owner
 from orbit_lite.directory.etcd.partitions import Partitions
@@ -87,7 +87,7 @@ class DirectoryPeerClient:
 
     async def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
         stream = self._stub.list_placed(lite.ListPlacedRequest(*owner, list(partitions), registration))
-        async with aclosing(cast("AsyncGenerator[lite.ListPlacedResponse, None]", stream)) as replies:
+        async with aclosing(stream) as replies:
             while True:
                 try:
                     async with asyncio.timeout(self._timeout):

@@ -1,5 +1,7 @@
 """NodeConfig: all settings of a node."""
 
+# ruff: noqa: RUF009  # the calls declare fields
+
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
@@ -10,7 +12,22 @@ from typing import Any
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite.actors import ActorConfig
-from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, number, seconds, section, setting, whole
+from orbit_lite.config import (
+    FLAG,
+    NAMES,
+    PATH,
+    TEXT,
+    Config,
+    _OptionalSeconds,
+    _Seconds,
+    choice,
+    flag,
+    number,
+    seconds,
+    section,
+    setting,
+    whole,
+)
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.model._formats import RELEASED
@@ -154,16 +171,16 @@ class NodeConfig(Config):
     """An earlier release that must still be able to read the cluster's data. A change that needs a newer format is
     refused. If it is not set, the cluster uses a new format as soon as every member can read that format."""
 
-    announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
+    announce_interval: _Seconds = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
     """Time between two announcements to one node."""
 
-    failover_timeout: float | None = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
+    failover_timeout: _OptionalSeconds = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
     """How long a silent node keeps its actors, with Raft or `directory`. A shorter time makes failovers quicker, but
     then even a short pause of a node stops its actors. With Raft, a node that notices delays extends the time up to
     fourfold, to at most `lease_duration`. With `directory`, actors move after 1.7 times this time. The default is 2 s
     with Raft and 4 s with `directory`, or `lease_duration` if you have set that."""
 
-    lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
+    lease_duration: _Seconds = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
     """How long a silent node keeps its actors where `failover_timeout` does not apply: without Raft and `directory`,
     for a voter without which there is no majority, and while a voter runs a release before 0.2.0. It must be at least
     twice `announce_interval`. The running jobs and steps of a silent node begin again after twice this time."""
@@ -196,7 +213,7 @@ class NodeConfig(Config):
     """A file from `orbit-lite cert export` with which this node joins a cluster, instead of `join`. It has no effect on
     a node that already belongs to a cluster. Or `node.pem` from `orbit-lite cert create`, which all nodes share."""
 
-    certificate_life: float = seconds(90 * 86_400.0, 60.0, key="security.certificate_life")
+    certificate_life: _Seconds = seconds(90 * 86_400.0, 60.0, key="security.certificate_life")
     """Lifetime of the certificates that the cluster's CA issues. Nodes renew their certificates at 50 to 80 % of it."""
 
     consensus: RaftConfig = section(RaftConfig, key="raft", prefix="ORBIT_RAFT_")
@@ -225,7 +242,7 @@ class NodeConfig(Config):
     """Fraction of calls that start an OpenTelemetry trace; 0 = only continue callers' traces. Needs
     opentelemetry-sdk."""
 
-    stall_timeout: float = seconds(60.0, 1.0, 86_400.0, key="server.stall_timeout")
+    stall_timeout: _Seconds = seconds(60.0, 1.0, 86_400.0, key="server.stall_timeout")
     """How long the cluster waits for an actor whose method blocks this node's event loop. After this time the actor may
     start on another node."""
 
@@ -233,7 +250,7 @@ class NodeConfig(Config):
     """Let `orbit-lite serve` exit with status 1 when a node of a cluster has been blocked for `stall_timeout`, so that
     its supervisor restarts it. A node alone stays under a debugger, and one in a program of your own never exits."""
 
-    drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
+    drain_timeout: _Seconds = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
     """Time that a stopping node gets to finish its running calls. Open streams get only 2 s, and a node that has
     dropped out of Raft gets only 3 s."""
 

@@ -1,11 +1,13 @@
 """Settings of consensus. Durations are seconds."""
 
+# ruff: noqa: RUF009  # the calls declare fields
+
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Self
 
-from orbit_lite.config import Config, flag, number, seconds, size, whole
+from orbit_lite.config import Config, _Seconds, flag, number, seconds, size, whole
 from orbit_lite.errors import ConfigurationError
 
 __all__ = ["RaftConfig"]
@@ -24,15 +26,15 @@ class RaftConfig(Config):
     The defaults allow for the pauses of a busy Python event loop. `orbit_rs()` returns the shorter timings of Orbit-RS.
     """
 
-    election_timeout_min: float = seconds(1.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MIN",))
+    election_timeout_min: _Seconds = seconds(1.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MIN",))
     """Shortest time without a message from the leader after which a node campaigns. All timings must be the same on all
     nodes. etcd has 1 s, Orbit-RS 150 ms."""
 
-    election_timeout_max: float = seconds(2.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MAX",))
+    election_timeout_max: _Seconds = seconds(2.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MAX",))
     """Longest election timeout. Each timeout is drawn at random between the two bounds (Raft §5.2). Orbit-RS has 300
     ms."""
 
-    heartbeat_interval: float = seconds(0.15, 0.001, 3600.0)
+    heartbeat_interval: _Seconds = seconds(0.15, 0.001, 3600.0)
     """Time between two heartbeats of the leader. Several must fit into `election_timeout_min`, so that a lost one
     starts no election. Orbit-RS has 50 ms."""
 

@@ -44,8 +44,14 @@ __all__ = ["Caller", "ClientCall"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-Q = TypeVar("Q")
-R = TypeVar("R")
+if TYPE_CHECKING:  # with defaults, an annotation needs no type arguments; `typing` has them from Python 3.13 on
+    import typing_extensions
+
+    Q = typing_extensions.TypeVar("Q", default=Any)
+    R = typing_extensions.TypeVar("R", default=Any)
+else:
+    Q = TypeVar("Q")
+    R = TypeVar("R")
 T = TypeVar("T")
 
 #: How often a request that the server did not process is resent before the attempt fails.

@@ -95,7 +95,7 @@ class ConnectionPool:
         breaker: BreakerConfig | None = None,
         zone: str | None = None,
         ssl: TlsLike | None = None,
-        metadata: MetadataLike | None = None,
+        metadata: MetadataLike | Metadata | None = None,
         interceptors: Sequence[Interceptor] = (),
         tracing: CallTracing | None = None,
         proxy: str | bool | None = None,

@@ -65,8 +65,13 @@ class ExtendedCall(ServerCall[Any, Any]):
                 await self._conclude(StatusReply(self.status, ""), None)
 
     async def recv_message(self) -> Any:
-        if (message := await super().recv_message()) is not None:
+        is_new = self._request is None  # listeners hear of each message once
+        message = await super().recv_message()
+        if message is not None and is_new:
+            self._request = None  # a listener may refuse or replace the message
             (message,) = await self._events.recv_message(message)
+            if self._keeps_request:
+                self._request = message
         return message
 
     async def __anext__(self) -> Any:

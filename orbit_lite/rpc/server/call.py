@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, Sequence
 from contextlib import AsyncExitStack
 from functools import cached_property
 from time import monotonic
-from typing import Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import ref
 
 from grpclib.const import Status as GrpclibStatus  # handlers written for grpclib pass it
@@ -56,8 +56,14 @@ __all__ = ["ServedMethod", "ServerCall"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-Q = TypeVar("Q")
-R = TypeVar("R")
+if TYPE_CHECKING:  # with defaults, an annotation needs no type arguments; `typing` has them from Python 3.13 on
+    import typing_extensions
+
+    Q = typing_extensions.TypeVar("Q", default=Any)
+    R = typing_extensions.TypeVar("R", default=Any)
+else:
+    Q = TypeVar("Q")
+    R = TypeVar("R")
 
 _BROKEN = (StreamReset, ConnectionEnded)
 
@@ -156,11 +162,13 @@ class ServerCall(Generic[Q, R]):
         "_head_sent",
         "_is_in_guard",
         "_is_standing",
+        "_keeps_request",
         "_may_send_now",
         "_on_abandoned",
         "_ready",
         "_received",
         "_reply",
+        "_request",
         "_sent",
         "_served",
         "closing",
@@ -208,6 +216,8 @@ class ServerCall(Generic[Q, R]):
         self.expires: float | None = None
         #: The caller's identity. A guard sets it if the peer's certificate has none.
         self.identity: Caller | None = None
+        self._keeps_request = False  # whether an interceptor runs, which must leave the request to others
+        self._request: Q | None = None  # the single request that an interceptor has read, until the handler takes it
         self._reply: Framed | None = None
         self._is_standing = False  # a handler sets it on a stream that never ends by itself: no drain waits for that
         self._may_send_now = False  # whether the stream is open and no task is in the middle of a message
@@ -286,7 +296,7 @@ class ServerCall(Generic[Q, R]):
         return self._head.user_agent
 
     @property
-    def asgi_scope(self) -> Mapping[str, Any] | None:
+    def asgi_scope(self) -> MutableMapping[str, Any] | None:
         """The ASGI scope of the HTTP request, with what the host application has put there; None for a native call."""
         return getattr(self.stream.h2, "asgi_scope", None)  # over plain HTTP, `h2` is a `ServerFlow`
 
@@ -306,6 +316,9 @@ class ServerCall(Generic[Q, R]):
         Returns a unary request only once it is known to be the only message. Raises Internal if it is missing,
         duplicated, truncated or cannot be decoded, and ResourceExhausted if it exceeds the size limit. The handler need
         not catch these errors: they tell the caller what is wrong.
+
+        Each interceptor may read a single request before it yields, and the handler gets the same object.
+        But each message of a request stream is returned only once.
         """
         if self._ready and self.stream.turns > 0:
             return self._take_ready()
@@ -326,7 +339,15 @@ class ServerCall(Generic[Q, R]):
             decoded: Q = self._served.decode(message)
         except OrbitError as error:
             raise _undecodable(error) from error
+        if self._keeps_request:
+            self._request = decoded
         return decoded
+
+    def _hand_over(self, *, to_handler: bool) -> None:
+        """Let the next interceptor or the handler read a single request, even if earlier code has read it."""
+        if not self.method.client_streaming:
+            self._received = 0
+            self._keeps_request = not to_handler
 
     def _use_bytes(self) -> None:
         """Switch this call to raw bytes as messages, for a handler that does its own decoding and encoding."""
@@ -355,14 +376,18 @@ class ServerCall(Generic[Q, R]):
         """
         if self._received or self.method.client_streaming:
             return None
-        whole = self.stream.take_whole(self._served.max_size)
-        if whole is None:
-            return None
+        message = self._request
+        if message is None:
+            whole = self.stream.take_whole(self._served.max_size)
+            if whole is None:
+                return None
+            try:
+                message = self._served.decode(whole)
+            except OrbitError as error:
+                self._received = 1
+                raise _undecodable(error) from error
         self._received = 1
-        try:
-            message: Q = self._served.decode(whole)
-        except OrbitError as error:
-            raise _undecodable(error) from error
+        self._request = message if self._keeps_request else None
         return message
 
     async def _next(self) -> bytes | None:

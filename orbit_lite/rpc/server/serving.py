@@ -35,6 +35,7 @@ from orbit_lite.http2.events import RequestsReceived, Run
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.context import Peer, enter_call
+from orbit_lite.rpc.endpoint import split_address
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link._budget import Load
 from orbit_lite.rpc.link.connection import Connection
@@ -271,7 +272,7 @@ class Server:
         Arguments that are not listed here are those of `loop.create_server`.
 
         Args:
-            host: None listens on all interfaces.
+            host: a host, `host:port`, `unix:PATH` or an `http(s)://` URL. None listens on all interfaces.
             port: 0 chooses a free port.
             path: a Unix socket, instead of host and port.
             sock: a bound socket, instead of host and port.
@@ -281,6 +282,8 @@ class Server:
         """
         if self._closing:
             raise ConfigurationError("the server was closed; make a new one")
+        if isinstance(host, str) and path is None and sock is None:
+            host, port, path = split_address(host, port, has_tls=ssl is not None)
         make = self._make = self._make or self._maker()
         make_plain = None if plain is None else plain._maker()
         binding: dict[str, Any] = {"family": family, "flags": flags, "backlog": backlog, "reuse_address": reuse_address}
@@ -535,7 +538,9 @@ class Server:
     async def _intercepted(self, call: ServerCall[Any, Any], handler: Callable[[Any], Awaitable[None]]) -> None:
         async with contextlib.AsyncExitStack() as around:
             for interceptor in self._interceptors:
+                call._hand_over(to_handler=False)
                 await around.enter_async_context(interceptor(call))
+            call._hand_over(to_handler=True)
             of_interceptors = tuple(call._closers) if call._closers else ()
             try:
                 await handler(call)

@@ -17,7 +17,7 @@ from typing import Any
 import betterproto
 
 from orbit_lite import codec
-from orbit_lite.codec.plan import CLASSES
+from orbit_lite.codec.plan import CLASSES, recorded_name
 from orbit_lite.errors import SerializationError, Status
 from orbit_lite.rpc.wire.serialization import Coded, decoder, encode
 
@@ -139,7 +139,7 @@ def _pack(detail: object) -> _Any:
 def _url_of(cls: Any) -> str:
     if (pool := _pool_of(cls)) is not None and cls in pool.type_to_url:
         return str(pool.type_to_url[cls])
-    if name := getattr(cls, "_full_name", None) or getattr(getattr(cls, "DESCRIPTOR", None), "full_name", None):
+    if name := recorded_name(cls):
         return f"{_TYPE_URL}{name}"
     if not issubclass(cls, betterproto.Message):
         raise SerializationError(f"status detail of type {cls.__name__}: must be a generated message or a StatusDetail")

@@ -11,7 +11,7 @@ import re
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TypeVar
+from typing import TypeVar, overload
 from urllib.parse import unquote_to_bytes
 
 from orbit_lite.errors import SerializationError, quote
@@ -126,12 +126,27 @@ class Metadata:
                 headers.append((name, value.strip(" ")))
         return tuple(headers)
 
+    @overload
+    def getall(self, name: str) -> list[Value]: ...
+    @overload
+    def getall(self, name: str, *default: _D) -> list[Value] | _D: ...
     def getall(self, name: str, *default: _D) -> list[Value] | _D:
         """Return all values of a name in order; if there are none, the default or an empty list."""
         return default[0] if default and name not in self else [value for key, value in self._pairs if key == name]
 
-    def get(self, name: str, default: _D | None = None) -> Value | _D | None:
-        """Return the first value of a name, or `default`."""
+    @overload
+    def get(self, name: str, default: None = None) -> Value | None: ...
+    @overload
+    def get(self, name: str, default: str) -> str: ...
+    @overload
+    def get(self, name: str, default: bytes) -> bytes: ...
+    @overload
+    def get(self, name: str, default: _D) -> Value | _D: ...
+    def get(self, name: str, default: object = None) -> object:
+        """Return the first value of a name, or `default`.
+
+        Type checkers expect text if `default` is text, so pass bytes for a name that ends in `-bin`.
+        """
         for key, value in self._pairs:
             if key == name:
                 return value

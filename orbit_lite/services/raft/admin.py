@@ -7,6 +7,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, ParamSpec, Protocol, TypeVar
 
+from orbit_lite.config import Duration
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import NODE, NODE_OR_NONE
 from orbit_lite.converters._samples import samples_in, samples_to_proto
@@ -248,32 +249,34 @@ class RaftAdminClient:
     def __init__(self, channel: Any) -> None:
         self._stub = lite.RaftAdminStub(channel)
 
-    async def status(self, *, timeout: float | None = None) -> RaftReport:
+    async def status(self, *, timeout: Duration | None = None) -> RaftReport:
         """Ask the node for a report on its current Raft state, and return the report."""
         answer = await self._stub.get_raft_status(lite.GetRaftStatusRequest(), timeout=timeout)
         return _ReportConverter.from_proto(answer)
 
-    async def transfer(self, target: NodeId | None = None, *, timeout: float | None = None) -> NodeId:
+    async def transfer(self, target: NodeId | None = None, *, timeout: Duration | None = None) -> NodeId:
         """Transfer leadership to `target` or any node. Return the new leader."""
         request = lite.TransferLeadershipRequest(target=None if target is None else str(target))
         answer = await self._stub.transfer_leadership(request, timeout=timeout)
         return NodeId.parse(answer.leader_id)
 
-    async def add(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
+    async def add(
+        self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Duration | None = None
+    ) -> None:
         """Add a node. It becomes a voter when it has caught up, unless `learner` is set."""
         request = lite.AddNodeRequest(node_id=str(node_id), address=address, learner=learner)
         await self._stub.add_node(request, timeout=timeout)
 
-    async def promote(self, node_id: NodeId, *, timeout: float | None = None) -> None:
+    async def promote(self, node_id: NodeId, *, timeout: Duration | None = None) -> None:
         """Make a learner a voter, as soon as it has caught up."""
         await self._stub.promote_node(lite.PromoteNodeRequest(node_id=str(node_id)), timeout=timeout)
 
-    async def remove(self, node_id: NodeId, *, timeout: float | None = None, force: bool = False) -> None:
+    async def remove(self, node_id: NodeId, *, timeout: Duration | None = None, force: bool = False) -> None:
         """Remove a member; see `RaftConsensus.remove_node`."""
         request = lite.RemoveNodeRequest(node_id=str(node_id), keep_majority=not force)
         await self._stub.remove_node(request, timeout=timeout)
 
-    async def _erase(self, *, timeout: float | None = None) -> tuple[int, int, str]:
+    async def _erase(self, *, timeout: Duration | None = None) -> tuple[int, int, str]:
         """Have the node write a snapshot and erase deleted data from its files.
 
         Returns:
@@ -284,11 +287,11 @@ class RaftAdminClient:
         problem = "its release erases nothing" if answer.not_erased is None else quote(answer.not_erased, 1000)
         return answer.index, answer.size, problem
 
-    async def snapshot(self, *, timeout: float | None = None) -> tuple[int, int]:
+    async def snapshot(self, *, timeout: Duration | None = None) -> tuple[int, int]:
         """Have the node write a snapshot. Return its index, and its size in bytes."""
         return (await self._erase(timeout=timeout))[:2]
 
-    async def backup(self, *, timeout: float | None = None) -> AsyncGenerator[bytes, None]:
+    async def backup(self, *, timeout: Duration | None = None) -> AsyncGenerator[bytes, None]:
         """Yield a backup file in pieces. The file's checksum shows whether it is complete.
 
         Args:
@@ -298,7 +301,7 @@ class RaftAdminClient:
             async for chunk in chunks:
                 yield chunk.data
 
-    async def _backup_chunks(self, timeout: float | None) -> AsyncGenerator[lite.BackupChunk, None]:
+    async def _backup_chunks(self, timeout: Duration | None) -> AsyncGenerator[lite.BackupChunk, None]:
         """Yield a backup file as protobuf chunks, which also carry the size of the whole file."""
         chunks: Any = self._stub.backup(lite.BackupRequest(), timeout=timeout)
         async with aclosing(chunks):

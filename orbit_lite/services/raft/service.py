@@ -22,6 +22,8 @@ from orbit_lite.raft import ClusterMismatch, NotLeader, ProposalDropped, RaftCon
 from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.trust import check_receiver, check_sender, is_news, reported_removal, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, Unimplemented, current_call
+from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.endpoint import split_address
 from orbit_lite.rpc.server._on_grpclib import for_both_servers
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.services.callers import check_name, check_voter
@@ -334,11 +336,13 @@ async def start_raft_server(
     IoError if the address is unavailable, and ConfigurationError if it is malformed.
 
     Args:
-        address: `host:port`. The port 0 chooses a free port.
+        address: `host:port`, or an `http(s)://` URL. The port 0 chooses a free port.
         services: further services to serve on the same port. The server answers `orbit-lite raft status`. With a
             `RaftAdminService`, it also takes the commands that change the cluster.
         ssl: as for `Server.start`. Give the transports a `pool` with TLS, too.
     """
+    if "://" in address:
+        address = str(Peer(*split_address(address, None, has_tls=ssl is not None)[:2]))
     host, colon, port = address.rpartition(":")
     try:
         if not colon or not 0 <= (number := int(port)) < 1 << 16:

@@ -1,10 +1,20 @@
 """Settings of a simulated run. Durations are virtual seconds."""
 
+# ruff: noqa: RUF009  # the calls declare fields
+
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from orbit_lite.config import NAME_SET, Config, number, seconds, setting, whole
+from orbit_lite.config import (
+    NAME_SET,
+    Config,
+    _Seconds,
+    number,
+    seconds,
+    setting,
+    whole,
+)
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.raft import RaftConfig
 
@@ -61,7 +71,7 @@ class SimulationConfig(Config):
     faults: frozenset[str] = setting(frozenset(KINDS), NAME_SET)
     """Kinds of faults that may happen; empty for a calm run."""
 
-    fault_interval: float = seconds(0.7, 1e-6)
+    fault_interval: _Seconds = seconds(0.7, 1e-6)
     """Average time between two faults; each seed takes a multiple of it."""
 
     adversary: float = number(0.5, 0.0, 1.0)
@@ -70,7 +80,7 @@ class SimulationConfig(Config):
     write_seconds: tuple[float, float] = (0.0005, 0.008)
     """Least and most time that a disk takes for a write."""
 
-    rpc_timeout: float = seconds(1.0, 1e-6)
+    rpc_timeout: _Seconds = seconds(1.0, 1e-6)
     """Time after which a request without an answer is given up."""
 
     recovery: float = number(20.0, 1e-6, 1e9)

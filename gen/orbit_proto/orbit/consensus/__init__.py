@@ -5,6 +5,7 @@
 import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.config as _config
 import typing as _typing
 
 
@@ -58,10 +59,12 @@ class RaftConsensusStub(_orbit.ServiceStub):
         self,
         vote_request_proto: 'VoteRequestProto',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'VoteResponseProto':
+        if vote_request_proto.__class__ is not VoteRequestProto:
+            _orbit.check_request('/orbit.consensus.RaftConsensus/RequestVote', vote_request_proto, VoteRequestProto)
         return await self._unary_unary(
             '/orbit.consensus.RaftConsensus/RequestVote',
             vote_request_proto,
@@ -75,10 +78,16 @@ class RaftConsensusStub(_orbit.ServiceStub):
         self,
         append_entries_request_proto: 'AppendEntriesRequestProto',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AppendEntriesResponseProto':
+        if append_entries_request_proto.__class__ is not AppendEntriesRequestProto:
+            _orbit.check_request(
+                '/orbit.consensus.RaftConsensus/AppendEntries',
+                append_entries_request_proto,
+                AppendEntriesRequestProto,
+            )
         return await self._unary_unary(
             '/orbit.consensus.RaftConsensus/AppendEntries',
             append_entries_request_proto,
@@ -88,10 +97,27 @@ class RaftConsensusStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'request_vote': (
+                '/orbit.consensus.RaftConsensus/RequestVote',
+                _const.Cardinality.UNARY_UNARY,
+                VoteRequestProto,
+                VoteResponseProto,
+            ),
+            'append_entries': (
+                '/orbit.consensus.RaftConsensus/AppendEntries',
+                _const.Cardinality.UNARY_UNARY,
+                AppendEntriesRequestProto,
+                AppendEntriesResponseProto,
+            ),
+        }
+
 
 class RaftConsensusBase(_orbit.ServiceBase):
     """Raft, figure 2. Node ids are text: "(namespace:key)"."""
 
+    @_orbit.handler
     async def request_vote(self, vote_request_proto: 'VoteRequestProto') -> 'VoteResponseProto':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -100,6 +126,7 @@ class RaftConsensusBase(_orbit.ServiceBase):
         response = await self.request_vote(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def append_entries(
         self,
         append_entries_request_proto: 'AppendEntriesRequestProto',

@@ -28,6 +28,7 @@ import contextlib as _contextlib
 import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.config as _config
 import typing as _typing
 
 
@@ -117,11 +118,13 @@ class ActivityStub(_orbit.ServiceStub):
         self,
         get_activity_request: 'GetActivityRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetActivityResponse':
         """Returns what the node did in the last seconds. Nodes ask each other while somebody watches the cluster."""
+        if get_activity_request.__class__ is not GetActivityRequest:
+            _orbit.check_request('/orbit.lite.Activity/GetActivity', get_activity_request, GetActivityRequest)
         return await self._unary_unary(
             '/orbit.lite.Activity/GetActivity',
             get_activity_request,
@@ -135,11 +138,13 @@ class ActivityStub(_orbit.ServiceStub):
         self,
         get_overview_request: 'GetOverviewRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetOverviewResponse':
         """Returns the state of the whole cluster, as its admin page shows it."""
+        if get_overview_request.__class__ is not GetOverviewRequest:
+            _orbit.check_request('/orbit.lite.Activity/GetOverview', get_overview_request, GetOverviewRequest)
         return await self._unary_unary(
             '/orbit.lite.Activity/GetOverview',
             get_overview_request,
@@ -149,10 +154,27 @@ class ActivityStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'get_activity': (
+                '/orbit.lite.Activity/GetActivity',
+                _const.Cardinality.UNARY_UNARY,
+                GetActivityRequest,
+                GetActivityResponse,
+            ),
+            'get_overview': (
+                '/orbit.lite.Activity/GetOverview',
+                _const.Cardinality.UNARY_UNARY,
+                GetOverviewRequest,
+                GetOverviewResponse,
+            ),
+        }
+
 
 class ActivityBase(_orbit.ServiceBase):
     """Shows what nodes do. Only orbit-lite nodes and their tools use it."""
 
+    @_orbit.handler
     async def get_activity(self, get_activity_request: 'GetActivityRequest') -> 'GetActivityResponse':
         """Returns what the node did in the last seconds. Nodes ask each other while somebody watches the cluster."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -162,6 +184,7 @@ class ActivityBase(_orbit.ServiceBase):
         response = await self.get_activity(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def get_overview(self, get_overview_request: 'GetOverviewRequest') -> 'GetOverviewResponse':
         """Returns the state of the whole cluster, as its admin page shows it."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -265,10 +288,12 @@ class ActorsStub(_orbit.ServiceStub):
         self,
         invoke_request: 'InvokeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'InvokeResponse':
+        if invoke_request.__class__ is not InvokeRequest:
+            _orbit.check_request('/orbit.lite.Actors/Invoke', invoke_request, InvokeRequest)
         return await self._unary_unary(
             '/orbit.lite.Actors/Invoke',
             invoke_request,
@@ -282,11 +307,13 @@ class ActorsStub(_orbit.ServiceStub):
         self,
         invoke_request: 'InvokeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[InvokeResponse]':
+    ) -> '_typing.AsyncGenerator[InvokeResponse, None]':
         """Calls a method that returns a stream of values."""
+        if invoke_request.__class__ is not InvokeRequest:
+            _orbit.check_request('/orbit.lite.Actors/Stream', invoke_request, InvokeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Actors/Stream',
             invoke_request,
@@ -299,6 +326,12 @@ class ActorsStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'invoke': ('/orbit.lite.Actors/Invoke', _const.Cardinality.UNARY_UNARY, InvokeRequest, InvokeResponse),
+            'stream': ('/orbit.lite.Actors/Stream', _const.Cardinality.UNARY_STREAM, InvokeRequest, InvokeResponse),
+        }
+
 
 class ActorsBase(_orbit.ServiceBase):
     """Calls actors. Any node of a cluster accepts a call, wherever the actor lives:
@@ -310,6 +343,7 @@ class ActorsBase(_orbit.ServiceBase):
     method may have run ("orbit-executed": no, maybe, yes) and which error it was ("orbit-code").
     """
 
+    @_orbit.handler
     async def invoke(self, invoke_request: 'InvokeRequest') -> 'InvokeResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -318,6 +352,7 @@ class ActorsBase(_orbit.ServiceBase):
         response = await self.invoke(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def stream(self, invoke_request: 'InvokeRequest') -> '_typing.AsyncIterator[InvokeResponse]':
         """Calls a method that returns a stream of values."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -608,10 +643,12 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         get_status_request: 'GetStatusRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetStatusResponse':
+        if get_status_request.__class__ is not GetStatusRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/GetStatus', get_status_request, GetStatusRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/GetStatus',
             get_status_request,
@@ -625,10 +662,12 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         list_nodes_request: 'ListNodesRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListNodesResponse':
+        if list_nodes_request.__class__ is not ListNodesRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/ListNodes', list_nodes_request, ListNodesRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ListNodes',
             list_nodes_request,
@@ -642,10 +681,12 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         list_actors_request: 'ListActorsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListActorsResponse':
+        if list_actors_request.__class__ is not ListActorsRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/ListActors', list_actors_request, ListActorsRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ListActors',
             list_actors_request,
@@ -659,11 +700,13 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         get_actor_request: 'GetActorRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetActorResponse':
         """Returns what the cluster keeps of an actor, and what the actor does now, wherever it is active."""
+        if get_actor_request.__class__ is not GetActorRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/GetActor', get_actor_request, GetActorRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/GetActor',
             get_actor_request,
@@ -677,11 +720,13 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         find_actors_request: 'FindActorsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'FindActorsResponse':
         """Finds actors whose state the cluster keeps, active or not."""
+        if find_actors_request.__class__ is not FindActorsRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/FindActors', find_actors_request, FindActorsRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/FindActors',
             find_actors_request,
@@ -695,11 +740,13 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         change_call_request: 'ChangeCallRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ChangeCallResponse':
         """Cancels a call that an actor has scheduled, or lets it be tried now."""
+        if change_call_request.__class__ is not ChangeCallRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/ChangeCall', change_call_request, ChangeCallRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ChangeCall',
             change_call_request,
@@ -713,10 +760,16 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         list_transactions_request: 'ListTransactionsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListTransactionsResponse':
+        if list_transactions_request.__class__ is not ListTransactionsRequest:
+            _orbit.check_request(
+                '/orbit.lite.NodeAdmin/ListTransactions',
+                list_transactions_request,
+                ListTransactionsRequest,
+            )
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ListTransactions',
             list_transactions_request,
@@ -730,11 +783,17 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         resolve_transaction_request: 'ResolveTransactionRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionView':
         """Decides how a transaction ends that waits for somebody who is lost. The decision stays in the log."""
+        if resolve_transaction_request.__class__ is not ResolveTransactionRequest:
+            _orbit.check_request(
+                '/orbit.lite.NodeAdmin/ResolveTransaction',
+                resolve_transaction_request,
+                ResolveTransactionRequest,
+            )
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ResolveTransaction',
             resolve_transaction_request,
@@ -748,10 +807,12 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         drain_request: 'DrainRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'DrainResponse':
+        if drain_request.__class__ is not DrainRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/Drain', drain_request, DrainRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/Drain',
             drain_request,
@@ -765,11 +826,13 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         announce_request: 'AnnounceRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AnnounceResponse':
         """Introduces the caller. The node answers with its own identity after it has reached the caller at the given address."""
+        if announce_request.__class__ is not AnnounceRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/Announce', announce_request, AnnounceRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/Announce',
             announce_request,
@@ -783,11 +846,13 @@ class NodeAdminStub(_orbit.ServiceStub):
         self,
         get_identity_request: 'GetIdentityRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AnnounceResponse':
         """Returns the node's identity and changes nothing. Nodes use it to verify an announcement."""
+        if get_identity_request.__class__ is not GetIdentityRequest:
+            _orbit.check_request('/orbit.lite.NodeAdmin/GetIdentity', get_identity_request, GetIdentityRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/GetIdentity',
             get_identity_request,
@@ -797,12 +862,78 @@ class NodeAdminStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'get_status': (
+                '/orbit.lite.NodeAdmin/GetStatus',
+                _const.Cardinality.UNARY_UNARY,
+                GetStatusRequest,
+                GetStatusResponse,
+            ),
+            'list_nodes': (
+                '/orbit.lite.NodeAdmin/ListNodes',
+                _const.Cardinality.UNARY_UNARY,
+                ListNodesRequest,
+                ListNodesResponse,
+            ),
+            'list_actors': (
+                '/orbit.lite.NodeAdmin/ListActors',
+                _const.Cardinality.UNARY_UNARY,
+                ListActorsRequest,
+                ListActorsResponse,
+            ),
+            'get_actor': (
+                '/orbit.lite.NodeAdmin/GetActor',
+                _const.Cardinality.UNARY_UNARY,
+                GetActorRequest,
+                GetActorResponse,
+            ),
+            'find_actors': (
+                '/orbit.lite.NodeAdmin/FindActors',
+                _const.Cardinality.UNARY_UNARY,
+                FindActorsRequest,
+                FindActorsResponse,
+            ),
+            'change_call': (
+                '/orbit.lite.NodeAdmin/ChangeCall',
+                _const.Cardinality.UNARY_UNARY,
+                ChangeCallRequest,
+                ChangeCallResponse,
+            ),
+            'list_transactions': (
+                '/orbit.lite.NodeAdmin/ListTransactions',
+                _const.Cardinality.UNARY_UNARY,
+                ListTransactionsRequest,
+                ListTransactionsResponse,
+            ),
+            'resolve_transaction': (
+                '/orbit.lite.NodeAdmin/ResolveTransaction',
+                _const.Cardinality.UNARY_UNARY,
+                ResolveTransactionRequest,
+                TransactionView,
+            ),
+            'drain': ('/orbit.lite.NodeAdmin/Drain', _const.Cardinality.UNARY_UNARY, DrainRequest, DrainResponse),
+            'announce': (
+                '/orbit.lite.NodeAdmin/Announce',
+                _const.Cardinality.UNARY_UNARY,
+                AnnounceRequest,
+                AnnounceResponse,
+            ),
+            'get_identity': (
+                '/orbit.lite.NodeAdmin/GetIdentity',
+                _const.Cardinality.UNARY_UNARY,
+                GetIdentityRequest,
+                AnnounceResponse,
+            ),
+        }
+
 
 class NodeAdminBase(_orbit.ServiceBase):
     """Lets operators inspect and drain a node, and nodes introduce themselves to each other. Only orbit-lite nodes and their
     tools use it.
     """
 
+    @_orbit.handler
     async def get_status(self, get_status_request: 'GetStatusRequest') -> 'GetStatusResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -811,6 +942,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.get_status(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_nodes(self, list_nodes_request: 'ListNodesRequest') -> 'ListNodesResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -819,6 +951,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.list_nodes(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_actors(self, list_actors_request: 'ListActorsRequest') -> 'ListActorsResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -827,6 +960,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.list_actors(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def get_actor(self, get_actor_request: 'GetActorRequest') -> 'GetActorResponse':
         """Returns what the cluster keeps of an actor, and what the actor does now, wherever it is active."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -836,6 +970,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.get_actor(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def find_actors(self, find_actors_request: 'FindActorsRequest') -> 'FindActorsResponse':
         """Finds actors whose state the cluster keeps, active or not."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -845,6 +980,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.find_actors(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def change_call(self, change_call_request: 'ChangeCallRequest') -> 'ChangeCallResponse':
         """Cancels a call that an actor has scheduled, or lets it be tried now."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -854,6 +990,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.change_call(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_transactions(
         self,
         list_transactions_request: 'ListTransactionsRequest',
@@ -865,6 +1002,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.list_transactions(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def resolve_transaction(
         self,
         resolve_transaction_request: 'ResolveTransactionRequest',
@@ -877,6 +1015,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.resolve_transaction(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def drain(self, drain_request: 'DrainRequest') -> 'DrainResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -885,6 +1024,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.drain(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def announce(self, announce_request: 'AnnounceRequest') -> 'AnnounceResponse':
         """Introduces the caller. The node answers with its own identity after it has reached the caller at the given address."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -894,6 +1034,7 @@ class NodeAdminBase(_orbit.ServiceBase):
         response = await self.announce(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def get_identity(self, get_identity_request: 'GetIdentityRequest') -> 'AnnounceResponse':
         """Returns the node's identity and changes nothing. Nodes use it to verify an announcement."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1076,11 +1217,13 @@ class DataStub(_orbit.ServiceStub):
         self,
         export_request: 'ExportRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[ExportChunk]':
+    ) -> '_typing.AsyncGenerator[ExportChunk, None]':
         """Returns JSON Lines, as of one moment."""
+        if export_request.__class__ is not ExportRequest:
+            _orbit.check_request('/orbit.lite.Data/Export', export_request, ExportRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Data/Export',
             export_request,
@@ -1097,10 +1240,10 @@ class DataStub(_orbit.ServiceStub):
         self,
         import_request_iterator: '_typing.AsyncIterable[ImportRequest] | _typing.Iterable[ImportRequest]',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[ImportProgress]':
+    ) -> '_typing.AsyncGenerator[ImportProgress, None]':
         """Takes JSON Lines. Nothing changes until the node has all of them and has found no mistake. From then on the import
         goes on even if the caller leaves.
         """
@@ -1121,11 +1264,13 @@ class DataStub(_orbit.ServiceStub):
         self,
         list_audit_request: 'ListAuditRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListAuditResponse':
         """Returns the audit records, the newest first."""
+        if list_audit_request.__class__ is not ListAuditRequest:
+            _orbit.check_request('/orbit.lite.Data/ListAudit', list_audit_request, ListAuditRequest)
         return await self._unary_unary(
             '/orbit.lite.Data/ListAudit',
             list_audit_request,
@@ -1139,11 +1284,13 @@ class DataStub(_orbit.ServiceStub):
         self,
         hold_request: 'HoldRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HoldResponse':
         """Before an operator's change: the node activates none of these actors until `Release`, or for some seconds."""
+        if hold_request.__class__ is not HoldRequest:
+            _orbit.check_request('/orbit.lite.Data/Hold', hold_request, HoldRequest)
         return await self._unary_unary(
             '/orbit.lite.Data/Hold',
             hold_request,
@@ -1157,11 +1304,13 @@ class DataStub(_orbit.ServiceStub):
         self,
         hold_request: 'HoldRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HoldResponse':
         """After it: the node ends the activations that began before the change."""
+        if hold_request.__class__ is not HoldRequest:
+            _orbit.check_request('/orbit.lite.Data/Release', hold_request, HoldRequest)
         return await self._unary_unary(
             '/orbit.lite.Data/Release',
             hold_request,
@@ -1171,10 +1320,25 @@ class DataStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'export': ('/orbit.lite.Data/Export', _const.Cardinality.UNARY_STREAM, ExportRequest, ExportChunk),
+            'import_': ('/orbit.lite.Data/Import', _const.Cardinality.STREAM_STREAM, ImportRequest, ImportProgress),
+            'list_audit': (
+                '/orbit.lite.Data/ListAudit',
+                _const.Cardinality.UNARY_UNARY,
+                ListAuditRequest,
+                ListAuditResponse,
+            ),
+            'hold': ('/orbit.lite.Data/Hold', _const.Cardinality.UNARY_UNARY, HoldRequest, HoldResponse),
+            'release': ('/orbit.lite.Data/Release', _const.Cardinality.UNARY_UNARY, HoldRequest, HoldResponse),
+        }
+
 
 class DataBase(_orbit.ServiceBase):
     """Lets operators export and import the saved data of actors, and see who has changed it."""
 
+    @_orbit.handler
     async def export(self, export_request: 'ExportRequest') -> '_typing.AsyncIterator[ExportChunk]':
         """Returns JSON Lines, as of one moment."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1184,6 +1348,7 @@ class DataBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.export, stream, request)
 
+    @_orbit.handler
     async def import_(
         self,
         import_request_iterator: '_typing.AsyncIterator[ImportRequest]',
@@ -1198,6 +1363,7 @@ class DataBase(_orbit.ServiceBase):
         request = stream.__aiter__()
         await self._call_rpc_handler_server_stream(self.import_, stream, request)
 
+    @_orbit.handler
     async def list_audit(self, list_audit_request: 'ListAuditRequest') -> 'ListAuditResponse':
         """Returns the audit records, the newest first."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1207,6 +1373,7 @@ class DataBase(_orbit.ServiceBase):
         response = await self.list_audit(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def hold(self, hold_request: 'HoldRequest') -> 'HoldResponse':
         """Before an operator's change: the node activates none of these actors until `Release`, or for some seconds."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1216,6 +1383,7 @@ class DataBase(_orbit.ServiceBase):
         response = await self.hold(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def release(self, hold_request: 'HoldRequest') -> 'HoldResponse':
         """After it: the node ends the activations that began before the change."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1453,11 +1621,13 @@ class DiagnosisStub(_orbit.ServiceStub):
         self,
         examine_request: 'ExamineRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ExamineResponse':
         """Returns what the node is, and measures how it works."""
+        if examine_request.__class__ is not ExamineRequest:
+            _orbit.check_request('/orbit.lite.Diagnosis/Examine', examine_request, ExamineRequest)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/Examine',
             examine_request,
@@ -1471,11 +1641,13 @@ class DiagnosisStub(_orbit.ServiceStub):
         self,
         list_events_request: 'ListEventsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListEventsResponse':
         """Returns the last events of the node's flight recorder, the oldest first."""
+        if list_events_request.__class__ is not ListEventsRequest:
+            _orbit.check_request('/orbit.lite.Diagnosis/ListEvents', list_events_request, ListEventsRequest)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/ListEvents',
             list_events_request,
@@ -1489,11 +1661,13 @@ class DiagnosisStub(_orbit.ServiceStub):
         self,
         stall: 'Stall',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'NoteStallResponse':
         """A thread of a node says what blocks one of its event loops. It repeats that twice a second."""
+        if stall.__class__ is not Stall:
+            _orbit.check_request('/orbit.lite.Diagnosis/NoteStall', stall, Stall)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/NoteStall',
             stall,
@@ -1507,11 +1681,13 @@ class DiagnosisStub(_orbit.ServiceStub):
         self,
         judge_attempt_request: 'JudgeAttemptRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'JudgeAttemptResponse':
         """A node asks whether an attempt of a call has cost this node its lease or its life."""
+        if judge_attempt_request.__class__ is not JudgeAttemptRequest:
+            _orbit.check_request('/orbit.lite.Diagnosis/JudgeAttempt', judge_attempt_request, JudgeAttemptRequest)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/JudgeAttempt',
             judge_attempt_request,
@@ -1521,10 +1697,29 @@ class DiagnosisStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'examine': ('/orbit.lite.Diagnosis/Examine', _const.Cardinality.UNARY_UNARY, ExamineRequest, ExamineResponse),
+            'list_events': (
+                '/orbit.lite.Diagnosis/ListEvents',
+                _const.Cardinality.UNARY_UNARY,
+                ListEventsRequest,
+                ListEventsResponse,
+            ),
+            'note_stall': ('/orbit.lite.Diagnosis/NoteStall', _const.Cardinality.UNARY_UNARY, Stall, NoteStallResponse),
+            'judge_attempt': (
+                '/orbit.lite.Diagnosis/JudgeAttempt',
+                _const.Cardinality.UNARY_UNARY,
+                JudgeAttemptRequest,
+                JudgeAttemptResponse,
+            ),
+        }
+
 
 class DiagnosisBase(_orbit.ServiceBase):
     """For operators and nodes that look for the cause of a problem. Changes no actor and no member."""
 
+    @_orbit.handler
     async def examine(self, examine_request: 'ExamineRequest') -> 'ExamineResponse':
         """Returns what the node is, and measures how it works."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1534,6 +1729,7 @@ class DiagnosisBase(_orbit.ServiceBase):
         response = await self.examine(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_events(self, list_events_request: 'ListEventsRequest') -> 'ListEventsResponse':
         """Returns the last events of the node's flight recorder, the oldest first."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1543,6 +1739,7 @@ class DiagnosisBase(_orbit.ServiceBase):
         response = await self.list_events(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def note_stall(self, stall: 'Stall') -> 'NoteStallResponse':
         """A thread of a node says what blocks one of its event loops. It repeats that twice a second."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1552,6 +1749,7 @@ class DiagnosisBase(_orbit.ServiceBase):
         response = await self.note_stall(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def judge_attempt(self, judge_attempt_request: 'JudgeAttemptRequest') -> 'JudgeAttemptResponse':
         """A node asks whether an attempt of a call has cost this node its lease or its life."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1649,11 +1847,13 @@ class DirectoryPeerStub(_orbit.ServiceStub):
         self,
         locate_request: 'LocateRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'LocateResponse':
         """Asks the owner of an actor's partition for the actor's host."""
+        if locate_request.__class__ is not LocateRequest:
+            _orbit.check_request('/orbit.lite.DirectoryPeer/Locate', locate_request, LocateRequest)
         return await self._unary_unary(
             '/orbit.lite.DirectoryPeer/Locate',
             locate_request,
@@ -1667,11 +1867,13 @@ class DirectoryPeerStub(_orbit.ServiceStub):
         self,
         placed_actor: 'PlacedActor',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'VacateResponse':
         """Tells the owner that the actor has ended on its host."""
+        if placed_actor.__class__ is not PlacedActor:
+            _orbit.check_request('/orbit.lite.DirectoryPeer/Vacate', placed_actor, PlacedActor)
         return await self._unary_unary(
             '/orbit.lite.DirectoryPeer/Vacate',
             placed_actor,
@@ -1685,11 +1887,13 @@ class DirectoryPeerStub(_orbit.ServiceStub):
         self,
         list_placed_request: 'ListPlacedRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[ListPlacedResponse]':
+    ) -> '_typing.AsyncGenerator[ListPlacedResponse, None]':
         """Asks a member for its actors in the partitions of a new owner. It refuses grants of earlier owners from then on."""
+        if list_placed_request.__class__ is not ListPlacedRequest:
+            _orbit.check_request('/orbit.lite.DirectoryPeer/ListPlaced', list_placed_request, ListPlacedRequest)
         _replies = self._unary_stream(
             '/orbit.lite.DirectoryPeer/ListPlaced',
             list_placed_request,
@@ -1702,12 +1906,25 @@ class DirectoryPeerStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'locate': ('/orbit.lite.DirectoryPeer/Locate', _const.Cardinality.UNARY_UNARY, LocateRequest, LocateResponse),
+            'vacate': ('/orbit.lite.DirectoryPeer/Vacate', _const.Cardinality.UNARY_UNARY, PlacedActor, VacateResponse),
+            'list_placed': (
+                '/orbit.lite.DirectoryPeer/ListPlaced',
+                _const.Cardinality.UNARY_STREAM,
+                ListPlacedRequest,
+                ListPlacedResponse,
+            ),
+        }
+
 
 class DirectoryPeerBase(_orbit.ServiceBase):
     """Finds actors in a cluster whose directory is in etcd. Only nodes call it.
     A life is the id of a member's lease in etcd. An actor is TYPE:KIND:KEY, as in records.proto.
     """
 
+    @_orbit.handler
     async def locate(self, locate_request: 'LocateRequest') -> 'LocateResponse':
         """Asks the owner of an actor's partition for the actor's host."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1717,6 +1934,7 @@ class DirectoryPeerBase(_orbit.ServiceBase):
         response = await self.locate(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def vacate(self, placed_actor: 'PlacedActor') -> 'VacateResponse':
         """Tells the owner that the actor has ended on its host."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -1726,6 +1944,7 @@ class DirectoryPeerBase(_orbit.ServiceBase):
         response = await self.vacate(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_placed(
         self,
         list_placed_request: 'ListPlacedRequest',
@@ -1903,11 +2122,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         introduce_request: 'IntroduceRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'IntroduceResponse':
         """Returns the cluster's authorities. The caller compares them with the digest in its token."""
+        if introduce_request.__class__ is not IntroduceRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Introduce', introduce_request, IntroduceRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Introduce',
             introduce_request,
@@ -1921,11 +2142,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         enrol_request: 'EnrolRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'Credentials':
         """Gives credentials to somebody who knows the secret of an invitation."""
+        if enrol_request.__class__ is not EnrolRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Enrol', enrol_request, EnrolRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Enrol',
             enrol_request,
@@ -1939,11 +2162,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         renew_request: 'RenewRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'Credentials':
         """Gives the caller a new certificate for its present identity."""
+        if renew_request.__class__ is not RenewRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Renew', renew_request, RenewRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Renew',
             renew_request,
@@ -1957,11 +2182,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         fetch_authority_request: 'FetchAuthorityRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'FetchAuthorityResponse':
         """Gives a voter, or an operator's backup, the authority itself, with its key."""
+        if fetch_authority_request.__class__ is not FetchAuthorityRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/FetchAuthority', fetch_authority_request, FetchAuthorityRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/FetchAuthority',
             fetch_authority_request,
@@ -1975,11 +2202,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         invite_request: 'InviteRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'InviteResponse':
         """The others are for operators. Makes the token for an invitation."""
+        if invite_request.__class__ is not InviteRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Invite', invite_request, InviteRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Invite',
             invite_request,
@@ -1993,11 +2222,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         issue_request: 'IssueRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'Credentials':
         """Makes credentials for a client or an operator."""
+        if issue_request.__class__ is not IssueRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Issue', issue_request, IssueRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Issue',
             issue_request,
@@ -2011,11 +2242,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         revoke_request: 'RevokeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'RevokeResponse':
         """Refuses all certificates of a name, or an invitation."""
+        if revoke_request.__class__ is not RevokeRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Revoke', revoke_request, RevokeRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Revoke',
             revoke_request,
@@ -2029,11 +2262,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         rotate_request: 'RotateRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'RotateResponse':
         """Replaces the authority, or ends the trust in all but the newest."""
+        if rotate_request.__class__ is not RotateRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Rotate', rotate_request, RotateRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Rotate',
             rotate_request,
@@ -2047,11 +2282,13 @@ class EnrolmentStub(_orbit.ServiceStub):
         self,
         certificate_report_request: 'CertificateReportRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'CertificateReport':
         """Lists authorities, certificates and invitations."""
+        if certificate_report_request.__class__ is not CertificateReportRequest:
+            _orbit.check_request('/orbit.lite.Enrolment/Report', certificate_report_request, CertificateReportRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Report',
             certificate_report_request,
@@ -2061,12 +2298,41 @@ class EnrolmentStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'introduce': (
+                '/orbit.lite.Enrolment/Introduce',
+                _const.Cardinality.UNARY_UNARY,
+                IntroduceRequest,
+                IntroduceResponse,
+            ),
+            'enrol': ('/orbit.lite.Enrolment/Enrol', _const.Cardinality.UNARY_UNARY, EnrolRequest, Credentials),
+            'renew': ('/orbit.lite.Enrolment/Renew', _const.Cardinality.UNARY_UNARY, RenewRequest, Credentials),
+            'fetch_authority': (
+                '/orbit.lite.Enrolment/FetchAuthority',
+                _const.Cardinality.UNARY_UNARY,
+                FetchAuthorityRequest,
+                FetchAuthorityResponse,
+            ),
+            'invite': ('/orbit.lite.Enrolment/Invite', _const.Cardinality.UNARY_UNARY, InviteRequest, InviteResponse),
+            'issue': ('/orbit.lite.Enrolment/Issue', _const.Cardinality.UNARY_UNARY, IssueRequest, Credentials),
+            'revoke': ('/orbit.lite.Enrolment/Revoke', _const.Cardinality.UNARY_UNARY, RevokeRequest, RevokeResponse),
+            'rotate': ('/orbit.lite.Enrolment/Rotate', _const.Cardinality.UNARY_UNARY, RotateRequest, RotateResponse),
+            'report': (
+                '/orbit.lite.Enrolment/Report',
+                _const.Cardinality.UNARY_UNARY,
+                CertificateReportRequest,
+                CertificateReport,
+            ),
+        }
+
 
 class EnrolmentBase(_orbit.ServiceBase):
     """Gives certificates to nodes, clients and operators of a cluster that has a certificate authority. Keys and secrets
     are in the answers and requests, so all calls need TLS.
     """
 
+    @_orbit.handler
     async def introduce(self, introduce_request: 'IntroduceRequest') -> 'IntroduceResponse':
         """Returns the cluster's authorities. The caller compares them with the digest in its token."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2076,6 +2342,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.introduce(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def enrol(self, enrol_request: 'EnrolRequest') -> 'Credentials':
         """Gives credentials to somebody who knows the secret of an invitation."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2085,6 +2352,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.enrol(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def renew(self, renew_request: 'RenewRequest') -> 'Credentials':
         """Gives the caller a new certificate for its present identity."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2094,6 +2362,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.renew(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def fetch_authority(self, fetch_authority_request: 'FetchAuthorityRequest') -> 'FetchAuthorityResponse':
         """Gives a voter, or an operator's backup, the authority itself, with its key."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2103,6 +2372,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.fetch_authority(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def invite(self, invite_request: 'InviteRequest') -> 'InviteResponse':
         """The others are for operators. Makes the token for an invitation."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2112,6 +2382,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.invite(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def issue(self, issue_request: 'IssueRequest') -> 'Credentials':
         """Makes credentials for a client or an operator."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2121,6 +2392,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.issue(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def revoke(self, revoke_request: 'RevokeRequest') -> 'RevokeResponse':
         """Refuses all certificates of a name, or an invitation."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2130,6 +2402,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.revoke(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def rotate(self, rotate_request: 'RotateRequest') -> 'RotateResponse':
         """Replaces the authority, or ends the trust in all but the newest."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2139,6 +2412,7 @@ class EnrolmentBase(_orbit.ServiceBase):
         response = await self.rotate(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def report(self, certificate_report_request: 'CertificateReportRequest') -> 'CertificateReport':
         """Lists authorities, certificates and invitations."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2306,11 +2580,13 @@ class FallbackStub(_orbit.ServiceStub):
         self,
         find_home_request: 'FindHomeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ActorHome':
         """Returns the node of an actor. An actor without a home gets one."""
+        if find_home_request.__class__ is not FindHomeRequest:
+            _orbit.check_request('/orbit.lite.Fallback/FindHome', find_home_request, FindHomeRequest)
         return await self._unary_unary(
             '/orbit.lite.Fallback/FindHome',
             find_home_request,
@@ -2324,11 +2600,13 @@ class FallbackStub(_orbit.ServiceStub):
         self,
         decide_request: 'DecideRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'DecideResponse':
         """Proposes an entry of the actors' records or of the directory, and returns the reply once it is applied."""
+        if decide_request.__class__ is not DecideRequest:
+            _orbit.check_request('/orbit.lite.Fallback/Decide', decide_request, DecideRequest)
         return await self._unary_unary(
             '/orbit.lite.Fallback/Decide',
             decide_request,
@@ -2342,11 +2620,13 @@ class FallbackStub(_orbit.ServiceStub):
         self,
         check_id_request: 'CheckIdRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionOutcome':
         """Returns the outcome of a transaction that has committed, and otherwise the `begun` of a new attempt."""
+        if check_id_request.__class__ is not CheckIdRequest:
+            _orbit.check_request('/orbit.lite.Fallback/CheckId', check_id_request, CheckIdRequest)
         return await self._unary_unary(
             '/orbit.lite.Fallback/CheckId',
             check_id_request,
@@ -2360,11 +2640,13 @@ class FallbackStub(_orbit.ServiceStub):
         self,
         store_questions: 'StoreQuestions',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'StorePages':
         """Answers questions about rows, indexes and saved actors, all as of one moment after every acknowledged commit."""
+        if store_questions.__class__ is not StoreQuestions:
+            _orbit.check_request('/orbit.lite.Fallback/Read', store_questions, StoreQuestions)
         return await self._unary_unary(
             '/orbit.lite.Fallback/Read',
             store_questions,
@@ -2374,12 +2656,21 @@ class FallbackStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'find_home': ('/orbit.lite.Fallback/FindHome', _const.Cardinality.UNARY_UNARY, FindHomeRequest, ActorHome),
+            'decide': ('/orbit.lite.Fallback/Decide', _const.Cardinality.UNARY_UNARY, DecideRequest, DecideResponse),
+            'check_id': ('/orbit.lite.Fallback/CheckId', _const.Cardinality.UNARY_UNARY, CheckIdRequest, TransactionOutcome),
+            'read': ('/orbit.lite.Fallback/Read', _const.Cardinality.UNARY_UNARY, StoreQuestions, StorePages),
+        }
+
 
 class FallbackBase(_orbit.ServiceBase):
     """Serves members that can no longer keep the log, for example because their disk is full. They ask a healthy member
     what they would read in their own copy, and so keep serving their callers.
     """
 
+    @_orbit.handler
     async def find_home(self, find_home_request: 'FindHomeRequest') -> 'ActorHome':
         """Returns the node of an actor. An actor without a home gets one."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2389,6 +2680,7 @@ class FallbackBase(_orbit.ServiceBase):
         response = await self.find_home(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def decide(self, decide_request: 'DecideRequest') -> 'DecideResponse':
         """Proposes an entry of the actors' records or of the directory, and returns the reply once it is applied."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2398,6 +2690,7 @@ class FallbackBase(_orbit.ServiceBase):
         response = await self.decide(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def check_id(self, check_id_request: 'CheckIdRequest') -> 'TransactionOutcome':
         """Returns the outcome of a transaction that has committed, and otherwise the `begun` of a new attempt."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2407,6 +2700,7 @@ class FallbackBase(_orbit.ServiceBase):
         response = await self.check_id(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def read(self, store_questions: 'StoreQuestions') -> 'StorePages':
         """Answers questions about rows, indexes and saved actors, all as of one moment after every acknowledged commit."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2487,11 +2781,13 @@ class LeasesStub(_orbit.ServiceStub):
         self,
         lease_question: 'LeaseQuestion',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'LeaseAnswer':
         """A heartbeat: the life asks for support."""
+        if lease_question.__class__ is not LeaseQuestion:
+            _orbit.check_request('/orbit.lite.Leases/Renew', lease_question, LeaseQuestion)
         return await self._unary_unary(
             '/orbit.lite.Leases/Renew',
             lease_question,
@@ -2505,11 +2801,13 @@ class LeasesStub(_orbit.ServiceStub):
         self,
         lease_question: 'LeaseQuestion',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'LeaseAnswer':
         """The leader asks how long ago the witness last supported a life that the log suspects."""
+        if lease_question.__class__ is not LeaseQuestion:
+            _orbit.check_request('/orbit.lite.Leases/Testify', lease_question, LeaseQuestion)
         return await self._unary_unary(
             '/orbit.lite.Leases/Testify',
             lease_question,
@@ -2523,11 +2821,13 @@ class LeasesStub(_orbit.ServiceStub):
         self,
         stuck_report: 'StuckReport',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'StuckReply':
         """A thread of a node says which actors block its event loop. They start nowhere else until 3 s after the last report."""
+        if stuck_report.__class__ is not StuckReport:
+            _orbit.check_request('/orbit.lite.Leases/ReportStuck', stuck_report, StuckReport)
         return await self._unary_unary(
             '/orbit.lite.Leases/ReportStuck',
             stuck_report,
@@ -2537,12 +2837,20 @@ class LeasesStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'renew': ('/orbit.lite.Leases/Renew', _const.Cardinality.UNARY_UNARY, LeaseQuestion, LeaseAnswer),
+            'testify': ('/orbit.lite.Leases/Testify', _const.Cardinality.UNARY_UNARY, LeaseQuestion, LeaseAnswer),
+            'report_stuck': ('/orbit.lite.Leases/ReportStuck', _const.Cardinality.UNARY_UNARY, StuckReport, StuckReply),
+        }
+
 
 class LeasesBase(_orbit.ServiceBase):
     """The leases of nodes whose directory is in the Raft log. Only nodes call it; voters answer, as witnesses.
     Node ids are text: "(namespace:key)". A life of a node is its id with an incarnation.
     """
 
+    @_orbit.handler
     async def renew(self, lease_question: 'LeaseQuestion') -> 'LeaseAnswer':
         """A heartbeat: the life asks for support."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2552,6 +2860,7 @@ class LeasesBase(_orbit.ServiceBase):
         response = await self.renew(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def testify(self, lease_question: 'LeaseQuestion') -> 'LeaseAnswer':
         """The leader asks how long ago the witness last supported a life that the log suspects."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2561,6 +2870,7 @@ class LeasesBase(_orbit.ServiceBase):
         response = await self.testify(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def report_stuck(self, stuck_report: 'StuckReport') -> 'StuckReply':
         """A thread of a node says which actors block its event loop. They start nowhere else until 3 s after the last report."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2642,11 +2952,13 @@ class LogFeedStub(_orbit.ServiceStub):
         self,
         read_log_request: 'ReadLogRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ReadLogResponse':
         """Returns committed entries. For a while the member keeps those after `after` in its log, even if it takes a snapshot."""
+        if read_log_request.__class__ is not ReadLogRequest:
+            _orbit.check_request('/orbit.lite.LogFeed/ReadLog', read_log_request, ReadLogRequest)
         return await self._unary_unary(
             '/orbit.lite.LogFeed/ReadLog',
             read_log_request,
@@ -2656,10 +2968,16 @@ class LogFeedStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'read_log': ('/orbit.lite.LogFeed/ReadLog', _const.Cardinality.UNARY_UNARY, ReadLogRequest, ReadLogResponse),
+        }
+
 
 class LogFeedBase(_orbit.ServiceBase):
     """For backups that follow a cluster. Every member answers."""
 
+    @_orbit.handler
     async def read_log(self, read_log_request: 'ReadLogRequest') -> 'ReadLogResponse':
         """Returns committed entries. For a while the member keeps those after `after` in its log, even if it takes a snapshot."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2795,11 +3113,13 @@ class QueriesStub(_orbit.ServiceStub):
         self,
         find_request: 'FindRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'FindResponse':
         """Returns one page. While it has a cursor, ask again with that as `after`."""
+        if find_request.__class__ is not FindRequest:
+            _orbit.check_request('/orbit.lite.Queries/Find', find_request, FindRequest)
         return await self._unary_unary(
             '/orbit.lite.Queries/Find',
             find_request,
@@ -2813,10 +3133,12 @@ class QueriesStub(_orbit.ServiceStub):
         self,
         list_indexes_request: 'ListIndexesRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListIndexesResponse':
+        if list_indexes_request.__class__ is not ListIndexesRequest:
+            _orbit.check_request('/orbit.lite.Queries/ListIndexes', list_indexes_request, ListIndexesRequest)
         return await self._unary_unary(
             '/orbit.lite.Queries/ListIndexes',
             list_indexes_request,
@@ -2830,11 +3152,13 @@ class QueriesStub(_orbit.ServiceStub):
         self,
         find_runs_request: 'FindRunsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListRunsResponse':
         """Returns one page of a workflow's runs, each with its actor, id, method and status."""
+        if find_runs_request.__class__ is not FindRunsRequest:
+            _orbit.check_request('/orbit.lite.Queries/FindRuns', find_runs_request, FindRunsRequest)
         return await self._unary_unary(
             '/orbit.lite.Queries/FindRuns',
             find_runs_request,
@@ -2844,6 +3168,18 @@ class QueriesStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'find': ('/orbit.lite.Queries/Find', _const.Cardinality.UNARY_UNARY, FindRequest, FindResponse),
+            'list_indexes': (
+                '/orbit.lite.Queries/ListIndexes',
+                _const.Cardinality.UNARY_UNARY,
+                ListIndexesRequest,
+                ListIndexesResponse,
+            ),
+            'find_runs': ('/orbit.lite.Queries/FindRuns', _const.Cardinality.UNARY_UNARY, FindRunsRequest, ListRunsResponse),
+        }
+
 
 class QueriesBase(_orbit.ServiceBase):
     """Finds saved actors by the fields of their state, and activates none. Any node of a cluster answers:
@@ -2852,6 +3188,7 @@ class QueriesBase(_orbit.ServiceBase):
         localhost:50051 orbit.lite.Queries/Find
     """
 
+    @_orbit.handler
     async def find(self, find_request: 'FindRequest') -> 'FindResponse':
         """Returns one page. While it has a cursor, ask again with that as `after`."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -2861,6 +3198,7 @@ class QueriesBase(_orbit.ServiceBase):
         response = await self.find(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_indexes(self, list_indexes_request: 'ListIndexesRequest') -> 'ListIndexesResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -2869,6 +3207,7 @@ class QueriesBase(_orbit.ServiceBase):
         response = await self.list_indexes(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def find_runs(self, find_runs_request: 'FindRunsRequest') -> 'ListRunsResponse':
         """Returns one page of a workflow's runs, each with its actor, id, method and status."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3255,11 +3594,13 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         identify_request: 'IdentifyRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'IdentifyResponse':
         """Returns the node's identity and the members that it knows. Callers ask for it before they trust the node."""
+        if identify_request.__class__ is not IdentifyRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/Identify', identify_request, IdentifyRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/Identify',
             identify_request,
@@ -3273,11 +3614,13 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         ballot_request: 'BallotRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'BallotResponse':
         """Asks whether the node would vote for the candidate. No term changes (thesis 9.6)."""
+        if ballot_request.__class__ is not BallotRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/PreVote', ballot_request, BallotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/PreVote',
             ballot_request,
@@ -3291,13 +3634,15 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         ballot_request: 'BallotRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'BallotResponse':
         """RequestVote from the node that the leader chose. Nodes may grant it although they hear from the leader (thesis 3.10,
         4.2.3).
         """
+        if ballot_request.__class__ is not BallotRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/TransferVote', ballot_request, BallotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/TransferVote',
             ballot_request,
@@ -3311,11 +3656,13 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         install_snapshot_request: 'InstallSnapshotRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'InstallSnapshotResponse':
         """Sends one chunk of a snapshot (Raft figure 13)."""
+        if install_snapshot_request.__class__ is not InstallSnapshotRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/InstallSnapshot', install_snapshot_request, InstallSnapshotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/InstallSnapshot',
             install_snapshot_request,
@@ -3329,11 +3676,13 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         fetch_state_request: 'FetchStateRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[StatePiece]':
+    ) -> '_typing.AsyncGenerator[StatePiece, None]':
         """Streams the state of a large state machine, which snapshots do not contain."""
+        if fetch_state_request.__class__ is not FetchStateRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/FetchState', fetch_state_request, FetchStateRequest)
         _replies = self._unary_stream(
             '/orbit.lite.RaftPeer/FetchState',
             fetch_state_request,
@@ -3350,10 +3699,12 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         timeout_now_request: 'TimeoutNowRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TimeoutNowResponse':
+        if timeout_now_request.__class__ is not TimeoutNowRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/TimeoutNow', timeout_now_request, TimeoutNowRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/TimeoutNow',
             timeout_now_request,
@@ -3367,10 +3718,12 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         read_index_request: 'ReadIndexRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ReadIndexResponse':
+        if read_index_request.__class__ is not ReadIndexRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/ReadIndex', read_index_request, ReadIndexRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/ReadIndex',
             read_index_request,
@@ -3384,11 +3737,13 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         propose_request: 'ProposeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ProposeResponse':
         """Appends commands for a follower."""
+        if propose_request.__class__ is not ProposeRequest:
+            _orbit.check_request('/orbit.lite.RaftPeer/Propose', propose_request, ProposeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/Propose',
             propose_request,
@@ -3402,10 +3757,10 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         stream_request_iterator: '_typing.AsyncIterable[StreamRequest] | _typing.Iterable[StreamRequest]',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[StreamAnswer]':
+    ) -> '_typing.AsyncGenerator[StreamAnswer, None]':
         """The streams of release 0.2.0. Later releases answer UNIMPLEMENTED, so that it makes calls instead. Their own streams,
         Append and Submit, carry no protobuf: see orbit_lite/services/raft/_streams.py.
         """
@@ -3426,10 +3781,10 @@ class RaftPeerStub(_orbit.ServiceStub):
         self,
         stream_request_iterator: '_typing.AsyncIterable[StreamRequest] | _typing.Iterable[StreamRequest]',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[StreamAnswer]':
+    ) -> '_typing.AsyncGenerator[StreamAnswer, None]':
         _replies = self._stream_stream(
             '/orbit.lite.RaftPeer/Forward',
             stream_request_iterator,
@@ -3443,12 +3798,52 @@ class RaftPeerStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'identify': ('/orbit.lite.RaftPeer/Identify', _const.Cardinality.UNARY_UNARY, IdentifyRequest, IdentifyResponse),
+            'pre_vote': ('/orbit.lite.RaftPeer/PreVote', _const.Cardinality.UNARY_UNARY, BallotRequest, BallotResponse),
+            'transfer_vote': (
+                '/orbit.lite.RaftPeer/TransferVote',
+                _const.Cardinality.UNARY_UNARY,
+                BallotRequest,
+                BallotResponse,
+            ),
+            'install_snapshot': (
+                '/orbit.lite.RaftPeer/InstallSnapshot',
+                _const.Cardinality.UNARY_UNARY,
+                InstallSnapshotRequest,
+                InstallSnapshotResponse,
+            ),
+            'fetch_state': (
+                '/orbit.lite.RaftPeer/FetchState',
+                _const.Cardinality.UNARY_STREAM,
+                FetchStateRequest,
+                StatePiece,
+            ),
+            'timeout_now': (
+                '/orbit.lite.RaftPeer/TimeoutNow',
+                _const.Cardinality.UNARY_UNARY,
+                TimeoutNowRequest,
+                TimeoutNowResponse,
+            ),
+            'read_index': (
+                '/orbit.lite.RaftPeer/ReadIndex',
+                _const.Cardinality.UNARY_UNARY,
+                ReadIndexRequest,
+                ReadIndexResponse,
+            ),
+            'propose': ('/orbit.lite.RaftPeer/Propose', _const.Cardinality.UNARY_UNARY, ProposeRequest, ProposeResponse),
+            'replicate': ('/orbit.lite.RaftPeer/Replicate', _const.Cardinality.STREAM_STREAM, StreamRequest, StreamAnswer),
+            'forward': ('/orbit.lite.RaftPeer/Forward', _const.Cardinality.STREAM_STREAM, StreamRequest, StreamAnswer),
+        }
+
 
 class RaftPeerBase(_orbit.ServiceBase):
     """Raft's RPCs beyond orbit.consensus, used only among orbit-lite nodes. Node ids are text: "(namespace:key)".
     Older nodes answer UNIMPLEMENTED to RPCs that they do not know, and callers allow for that.
     """
 
+    @_orbit.handler
     async def identify(self, identify_request: 'IdentifyRequest') -> 'IdentifyResponse':
         """Returns the node's identity and the members that it knows. Callers ask for it before they trust the node."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3458,6 +3853,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.identify(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def pre_vote(self, ballot_request: 'BallotRequest') -> 'BallotResponse':
         """Asks whether the node would vote for the candidate. No term changes (thesis 9.6)."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3467,6 +3863,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.pre_vote(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def transfer_vote(self, ballot_request: 'BallotRequest') -> 'BallotResponse':
         """RequestVote from the node that the leader chose. Nodes may grant it although they hear from the leader (thesis 3.10,
         4.2.3).
@@ -3478,6 +3875,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.transfer_vote(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def install_snapshot(
         self,
         install_snapshot_request: 'InstallSnapshotRequest',
@@ -3490,6 +3888,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.install_snapshot(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def fetch_state(self, fetch_state_request: 'FetchStateRequest') -> '_typing.AsyncIterator[StatePiece]':
         """Streams the state of a large state machine, which snapshots do not contain."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3499,6 +3898,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.fetch_state, stream, request)
 
+    @_orbit.handler
     async def timeout_now(self, timeout_now_request: 'TimeoutNowRequest') -> 'TimeoutNowResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -3507,6 +3907,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.timeout_now(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def read_index(self, read_index_request: 'ReadIndexRequest') -> 'ReadIndexResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -3515,6 +3916,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.read_index(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def propose(self, propose_request: 'ProposeRequest') -> 'ProposeResponse':
         """Appends commands for a follower."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3524,6 +3926,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         response = await self.propose(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def replicate(
         self,
         stream_request_iterator: '_typing.AsyncIterator[StreamRequest]',
@@ -3538,6 +3941,7 @@ class RaftPeerBase(_orbit.ServiceBase):
         request = stream.__aiter__()
         await self._call_rpc_handler_server_stream(self.replicate, stream, request)
 
+    @_orbit.handler
     async def forward(
         self,
         stream_request_iterator: '_typing.AsyncIterator[StreamRequest]',
@@ -3621,10 +4025,12 @@ class RaftMembershipStub(_orbit.ServiceStub):
         self,
         join_request: 'JoinRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'JoinResponse':
+        if join_request.__class__ is not JoinRequest:
+            _orbit.check_request('/orbit.lite.RaftMembership/Join', join_request, JoinRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftMembership/Join',
             join_request,
@@ -3634,10 +4040,14 @@ class RaftMembershipStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {'join': ('/orbit.lite.RaftMembership/Join', _const.Cardinality.UNARY_UNARY, JoinRequest, JoinResponse)}
+
 
 class RaftMembershipBase(_orbit.ServiceBase):
     """Lets nodes become members. Any member answers, but only the leader admits nodes; other members name it."""
 
+    @_orbit.handler
     async def join(self, join_request: 'JoinRequest') -> 'JoinResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -3666,10 +4076,12 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         get_raft_status_request: 'GetRaftStatusRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetRaftStatusResponse':
+        if get_raft_status_request.__class__ is not GetRaftStatusRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/GetRaftStatus', get_raft_status_request, GetRaftStatusRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/GetRaftStatus',
             get_raft_status_request,
@@ -3683,10 +4095,16 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         transfer_leadership_request: 'TransferLeadershipRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransferLeadershipResponse':
+        if transfer_leadership_request.__class__ is not TransferLeadershipRequest:
+            _orbit.check_request(
+                '/orbit.lite.RaftAdmin/TransferLeadership',
+                transfer_leadership_request,
+                TransferLeadershipRequest,
+            )
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/TransferLeadership',
             transfer_leadership_request,
@@ -3700,10 +4118,12 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         add_node_request: 'AddNodeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AddNodeResponse':
+        if add_node_request.__class__ is not AddNodeRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/AddNode', add_node_request, AddNodeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/AddNode',
             add_node_request,
@@ -3717,11 +4137,13 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         promote_node_request: 'PromoteNodeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'PromoteNodeResponse':
         """Makes a learner a voter as soon as it has caught up (thesis 4.2.1)."""
+        if promote_node_request.__class__ is not PromoteNodeRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/PromoteNode', promote_node_request, PromoteNodeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/PromoteNode',
             promote_node_request,
@@ -3735,10 +4157,12 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         remove_node_request: 'RemoveNodeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'RemoveNodeResponse':
+        if remove_node_request.__class__ is not RemoveNodeRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/RemoveNode', remove_node_request, RemoveNodeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/RemoveNode',
             remove_node_request,
@@ -3752,11 +4176,13 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         take_snapshot_request: 'TakeSnapshotRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TakeSnapshotResponse':
         """Writes a snapshot and deletes the log before it."""
+        if take_snapshot_request.__class__ is not TakeSnapshotRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/TakeSnapshot', take_snapshot_request, TakeSnapshotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/TakeSnapshot',
             take_snapshot_request,
@@ -3770,11 +4196,13 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         backup_request: 'BackupRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[BackupChunk]':
+    ) -> '_typing.AsyncGenerator[BackupChunk, None]':
         """Streams a copy of all applied state: the bytes of a backup file, which ends with its own checksum."""
+        if backup_request.__class__ is not BackupRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/Backup', backup_request, BackupRequest)
         _replies = self._unary_stream(
             '/orbit.lite.RaftAdmin/Backup',
             backup_request,
@@ -3791,11 +4219,13 @@ class RaftAdminStub(_orbit.ServiceStub):
         self,
         resume_request: 'ResumeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ResumeResponse':
         """Lets the scheduled calls and runs go on, if a restore has paused them. Any member takes it."""
+        if resume_request.__class__ is not ResumeRequest:
+            _orbit.check_request('/orbit.lite.RaftAdmin/Resume', resume_request, ResumeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/Resume',
             resume_request,
@@ -3805,12 +4235,50 @@ class RaftAdminStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'get_raft_status': (
+                '/orbit.lite.RaftAdmin/GetRaftStatus',
+                _const.Cardinality.UNARY_UNARY,
+                GetRaftStatusRequest,
+                GetRaftStatusResponse,
+            ),
+            'transfer_leadership': (
+                '/orbit.lite.RaftAdmin/TransferLeadership',
+                _const.Cardinality.UNARY_UNARY,
+                TransferLeadershipRequest,
+                TransferLeadershipResponse,
+            ),
+            'add_node': ('/orbit.lite.RaftAdmin/AddNode', _const.Cardinality.UNARY_UNARY, AddNodeRequest, AddNodeResponse),
+            'promote_node': (
+                '/orbit.lite.RaftAdmin/PromoteNode',
+                _const.Cardinality.UNARY_UNARY,
+                PromoteNodeRequest,
+                PromoteNodeResponse,
+            ),
+            'remove_node': (
+                '/orbit.lite.RaftAdmin/RemoveNode',
+                _const.Cardinality.UNARY_UNARY,
+                RemoveNodeRequest,
+                RemoveNodeResponse,
+            ),
+            'take_snapshot': (
+                '/orbit.lite.RaftAdmin/TakeSnapshot',
+                _const.Cardinality.UNARY_UNARY,
+                TakeSnapshotRequest,
+                TakeSnapshotResponse,
+            ),
+            'backup': ('/orbit.lite.RaftAdmin/Backup', _const.Cardinality.UNARY_STREAM, BackupRequest, BackupChunk),
+            'resume': ('/orbit.lite.RaftAdmin/Resume', _const.Cardinality.UNARY_UNARY, ResumeRequest, ResumeResponse),
+        }
+
 
 class RaftAdminBase(_orbit.ServiceBase):
     """For operators. Only the leader transfers leadership and changes members: other nodes answer UNAVAILABLE and name the
     leader.
     """
 
+    @_orbit.handler
     async def get_raft_status(self, get_raft_status_request: 'GetRaftStatusRequest') -> 'GetRaftStatusResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -3819,6 +4287,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         response = await self.get_raft_status(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def transfer_leadership(
         self,
         transfer_leadership_request: 'TransferLeadershipRequest',
@@ -3830,6 +4299,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         response = await self.transfer_leadership(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def add_node(self, add_node_request: 'AddNodeRequest') -> 'AddNodeResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -3838,6 +4308,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         response = await self.add_node(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def promote_node(self, promote_node_request: 'PromoteNodeRequest') -> 'PromoteNodeResponse':
         """Makes a learner a voter as soon as it has caught up (thesis 4.2.1)."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3847,6 +4318,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         response = await self.promote_node(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def remove_node(self, remove_node_request: 'RemoveNodeRequest') -> 'RemoveNodeResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -3855,6 +4327,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         response = await self.remove_node(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def take_snapshot(self, take_snapshot_request: 'TakeSnapshotRequest') -> 'TakeSnapshotResponse':
         """Writes a snapshot and deletes the log before it."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3864,6 +4337,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         response = await self.take_snapshot(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def backup(self, backup_request: 'BackupRequest') -> '_typing.AsyncIterator[BackupChunk]':
         """Streams a copy of all applied state: the bytes of a backup file, which ends with its own checksum."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3873,6 +4347,7 @@ class RaftAdminBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.backup, stream, request)
 
+    @_orbit.handler
     async def resume(self, resume_request: 'ResumeRequest') -> 'ResumeResponse':
         """Lets the scheduled calls and runs go on, if a restore has paused them. Any member takes it."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -3962,13 +4437,15 @@ class RebalancingStub(_orbit.ServiceStub):
         self,
         rebalance_request: 'RebalanceRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[RebalanceProgress]':
+    ) -> '_typing.AsyncGenerator[RebalanceProgress, None]':
         """Moves this node's actors that belong elsewhere. The first response has the plan, and later ones the progress.
         Cancelling the call stops the moves.
         """
+        if rebalance_request.__class__ is not RebalanceRequest:
+            _orbit.check_request('/orbit.lite.Rebalancing/Rebalance', rebalance_request, RebalanceRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Rebalancing/Rebalance',
             rebalance_request,
@@ -3981,10 +4458,21 @@ class RebalancingStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'rebalance': (
+                '/orbit.lite.Rebalancing/Rebalance',
+                _const.Cardinality.UNARY_STREAM,
+                RebalanceRequest,
+                RebalanceProgress,
+            ),
+        }
+
 
 class RebalancingBase(_orbit.ServiceBase):
     """Lets operators move actors to nodes that have joined."""
 
+    @_orbit.handler
     async def rebalance(self, rebalance_request: 'RebalanceRequest') -> '_typing.AsyncIterator[RebalanceProgress]':
         """Moves this node's actors that belong elsewhere. The first response has the plan, and later ones the progress.
         Cancelling the call stops the moves.
@@ -4258,11 +4746,13 @@ class RepairStub(_orbit.ServiceStub):
         self,
         scan_saved_request: 'ScanSavedRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[ScanSavedResponse]':
+    ) -> '_typing.AsyncGenerator[ScanSavedResponse, None]':
         """Returns the data as it is stored, as of one moment."""
+        if scan_saved_request.__class__ is not ScanSavedRequest:
+            _orbit.check_request('/orbit.lite.Repair/ScanSaved', scan_saved_request, ScanSavedRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Repair/ScanSaved',
             scan_saved_request,
@@ -4279,10 +4769,12 @@ class RepairStub(_orbit.ServiceStub):
         self,
         set_state_request: 'SetStateRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'SetStateResponse':
+        if set_state_request.__class__ is not SetStateRequest:
+            _orbit.check_request('/orbit.lite.Repair/SetState', set_state_request, SetStateRequest)
         return await self._unary_unary(
             '/orbit.lite.Repair/SetState',
             set_state_request,
@@ -4296,11 +4788,13 @@ class RepairStub(_orbit.ServiceStub):
         self,
         delete_actors_request: 'DeleteActorsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[RepairProgress]':
+    ) -> '_typing.AsyncGenerator[RepairProgress, None]':
         """These two take one commit for some hundred actors, and stop when the caller leaves. Asking again does the rest."""
+        if delete_actors_request.__class__ is not DeleteActorsRequest:
+            _orbit.check_request('/orbit.lite.Repair/DeleteActors', delete_actors_request, DeleteActorsRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Repair/DeleteActors',
             delete_actors_request,
@@ -4317,10 +4811,12 @@ class RepairStub(_orbit.ServiceStub):
         self,
         rename_type_request: 'RenameTypeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[RepairProgress]':
+    ) -> '_typing.AsyncGenerator[RepairProgress, None]':
+        if rename_type_request.__class__ is not RenameTypeRequest:
+            _orbit.check_request('/orbit.lite.Repair/RenameType', rename_type_request, RenameTypeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Repair/RenameType',
             rename_type_request,
@@ -4333,12 +4829,36 @@ class RepairStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'scan_saved': (
+                '/orbit.lite.Repair/ScanSaved',
+                _const.Cardinality.UNARY_STREAM,
+                ScanSavedRequest,
+                ScanSavedResponse,
+            ),
+            'set_state': ('/orbit.lite.Repair/SetState', _const.Cardinality.UNARY_UNARY, SetStateRequest, SetStateResponse),
+            'delete_actors': (
+                '/orbit.lite.Repair/DeleteActors',
+                _const.Cardinality.UNARY_STREAM,
+                DeleteActorsRequest,
+                RepairProgress,
+            ),
+            'rename_type': (
+                '/orbit.lite.Repair/RenameType',
+                _const.Cardinality.UNARY_STREAM,
+                RenameTypeRequest,
+                RepairProgress,
+            ),
+        }
+
 
 class RepairBase(_orbit.ServiceBase):
     """Lets operators examine and repair the saved data of actors. Actors are text, as in records.proto.
     user: see AuditRecord.operator. dry_run: check and count, but change nothing.
     """
 
+    @_orbit.handler
     async def scan_saved(self, scan_saved_request: 'ScanSavedRequest') -> '_typing.AsyncIterator[ScanSavedResponse]':
         """Returns the data as it is stored, as of one moment."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -4348,6 +4868,7 @@ class RepairBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.scan_saved, stream, request)
 
+    @_orbit.handler
     async def set_state(self, set_state_request: 'SetStateRequest') -> 'SetStateResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -4356,6 +4877,7 @@ class RepairBase(_orbit.ServiceBase):
         response = await self.set_state(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def delete_actors(
         self,
         delete_actors_request: 'DeleteActorsRequest',
@@ -4368,6 +4890,7 @@ class RepairBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.delete_actors, stream, request)
 
+    @_orbit.handler
     async def rename_type(self, rename_type_request: 'RenameTypeRequest') -> '_typing.AsyncIterator[RepairProgress]':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
         yield RepairProgress()  # type: ignore[unreachable, unused-ignore]
@@ -4649,11 +5172,13 @@ class RunsStub(_orbit.ServiceStub):
         self,
         list_runs_request: 'ListRunsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListRunsResponse':
         """Returns one page, ordered by actor and id. While it has a cursor, ask again with that as `after`."""
+        if list_runs_request.__class__ is not ListRunsRequest:
+            _orbit.check_request('/orbit.lite.Runs/ListRuns', list_runs_request, ListRunsRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ListRuns',
             list_runs_request,
@@ -4667,10 +5192,12 @@ class RunsStub(_orbit.ServiceStub):
         self,
         get_run_request: 'GetRunRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetRunResponse':
+        if get_run_request.__class__ is not GetRunRequest:
+            _orbit.check_request('/orbit.lite.Runs/GetRun', get_run_request, GetRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/GetRun',
             get_run_request,
@@ -4684,10 +5211,12 @@ class RunsStub(_orbit.ServiceStub):
         self,
         change_run_request: 'ChangeRunRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ChangeRunResponse':
+        if change_run_request.__class__ is not ChangeRunRequest:
+            _orbit.check_request('/orbit.lite.Runs/ChangeRun', change_run_request, ChangeRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ChangeRun',
             change_run_request,
@@ -4701,10 +5230,12 @@ class RunsStub(_orbit.ServiceStub):
         self,
         repair_run_request: 'RepairRunRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ChangeRunResponse':
+        if repair_run_request.__class__ is not RepairRunRequest:
+            _orbit.check_request('/orbit.lite.Runs/RepairRun', repair_run_request, RepairRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/RepairRun',
             repair_run_request,
@@ -4718,11 +5249,13 @@ class RunsStub(_orbit.ServiceStub):
         self,
         start_run_request: 'StartRunRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'StartRunResponse':
         """Launches a run, and answers once it is saved. Any caller may, if the rules let it call the workflow."""
+        if start_run_request.__class__ is not StartRunRequest:
+            _orbit.check_request('/orbit.lite.Runs/StartRun', start_run_request, StartRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/StartRun',
             start_run_request,
@@ -4736,11 +5269,13 @@ class RunsStub(_orbit.ServiceStub):
         self,
         count_paused_runs_request: 'CountPausedRunsRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'CountPausedRunsResponse':
         """Counts up to 10,000 paused runs and as many failed ones, and reads no others."""
+        if count_paused_runs_request.__class__ is not CountPausedRunsRequest:
+            _orbit.check_request('/orbit.lite.Runs/CountPausedRuns', count_paused_runs_request, CountPausedRunsRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/CountPausedRuns',
             count_paused_runs_request,
@@ -4754,10 +5289,12 @@ class RunsStub(_orbit.ServiceStub):
         self,
         list_queues_request: 'ListQueuesRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListQueuesResponse':
+        if list_queues_request.__class__ is not ListQueuesRequest:
+            _orbit.check_request('/orbit.lite.Runs/ListQueues', list_queues_request, ListQueuesRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ListQueues',
             list_queues_request,
@@ -4771,11 +5308,13 @@ class RunsStub(_orbit.ServiceStub):
         self,
         change_queue_request: 'ChangeQueueRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ChangeRunResponse':
         """Pauses or resumes a queue. A paused one takes runs, and lets none begin."""
+        if change_queue_request.__class__ is not ChangeQueueRequest:
+            _orbit.check_request('/orbit.lite.Runs/ChangeQueue', change_queue_request, ChangeQueueRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ChangeQueue',
             change_queue_request,
@@ -4785,12 +5324,50 @@ class RunsStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'list_runs': ('/orbit.lite.Runs/ListRuns', _const.Cardinality.UNARY_UNARY, ListRunsRequest, ListRunsResponse),
+            'get_run': ('/orbit.lite.Runs/GetRun', _const.Cardinality.UNARY_UNARY, GetRunRequest, GetRunResponse),
+            'change_run': (
+                '/orbit.lite.Runs/ChangeRun',
+                _const.Cardinality.UNARY_UNARY,
+                ChangeRunRequest,
+                ChangeRunResponse,
+            ),
+            'repair_run': (
+                '/orbit.lite.Runs/RepairRun',
+                _const.Cardinality.UNARY_UNARY,
+                RepairRunRequest,
+                ChangeRunResponse,
+            ),
+            'start_run': ('/orbit.lite.Runs/StartRun', _const.Cardinality.UNARY_UNARY, StartRunRequest, StartRunResponse),
+            'count_paused_runs': (
+                '/orbit.lite.Runs/CountPausedRuns',
+                _const.Cardinality.UNARY_UNARY,
+                CountPausedRunsRequest,
+                CountPausedRunsResponse,
+            ),
+            'list_queues': (
+                '/orbit.lite.Runs/ListQueues',
+                _const.Cardinality.UNARY_UNARY,
+                ListQueuesRequest,
+                ListQueuesResponse,
+            ),
+            'change_queue': (
+                '/orbit.lite.Runs/ChangeQueue',
+                _const.Cardinality.UNARY_UNARY,
+                ChangeQueueRequest,
+                ChangeRunResponse,
+            ),
+        }
+
 
 class RunsBase(_orbit.ServiceBase):
     """Lets operators see and repair the runs of workflows. Any node answers for the whole cluster, and reading
     activates no actor. Times are milliseconds since 1970; 0 means none.
     """
 
+    @_orbit.handler
     async def list_runs(self, list_runs_request: 'ListRunsRequest') -> 'ListRunsResponse':
         """Returns one page, ordered by actor and id. While it has a cursor, ask again with that as `after`."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -4800,6 +5377,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.list_runs(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def get_run(self, get_run_request: 'GetRunRequest') -> 'GetRunResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -4808,6 +5386,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.get_run(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def change_run(self, change_run_request: 'ChangeRunRequest') -> 'ChangeRunResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -4816,6 +5395,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.change_run(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def repair_run(self, repair_run_request: 'RepairRunRequest') -> 'ChangeRunResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -4824,6 +5404,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.repair_run(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def start_run(self, start_run_request: 'StartRunRequest') -> 'StartRunResponse':
         """Launches a run, and answers once it is saved. Any caller may, if the rules let it call the workflow."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -4833,6 +5414,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.start_run(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def count_paused_runs(
         self,
         count_paused_runs_request: 'CountPausedRunsRequest',
@@ -4845,6 +5427,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.count_paused_runs(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list_queues(self, list_queues_request: 'ListQueuesRequest') -> 'ListQueuesResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -4853,6 +5436,7 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.list_queues(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def change_queue(self, change_queue_request: 'ChangeQueueRequest') -> 'ChangeRunResponse':
         """Pauses or resumes a queue. A paused one takes runs, and lets none begin."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -4959,10 +5543,12 @@ class ShardsStub(_orbit.ServiceStub):
         self,
         describe_shard_request: 'DescribeShardRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ShardDescription':
+        if describe_shard_request.__class__ is not DescribeShardRequest:
+            _orbit.check_request('/orbit.lite.Shards/Describe', describe_shard_request, DescribeShardRequest)
         return await self._unary_unary(
             '/orbit.lite.Shards/Describe',
             describe_shard_request,
@@ -4972,6 +5558,16 @@ class ShardsStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'describe': (
+                '/orbit.lite.Shards/Describe',
+                _const.Cardinality.UNARY_UNARY,
+                DescribeShardRequest,
+                ShardDescription,
+            ),
+        }
+
 
 class ShardsBase(_orbit.ServiceBase):
     """Tells callers how to reach the shards of a node directly. Any shard accepts any call, so this only saves a hop.
@@ -4979,6 +5575,7 @@ class ShardsBase(_orbit.ServiceBase):
     An actor runs on shard CRC-32("Type:key") modulo the number of shards. Shard 0 listens on the node's own port.
     """
 
+    @_orbit.handler
     async def describe(self, describe_shard_request: 'DescribeShardRequest') -> 'ShardDescription':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -5057,11 +5654,13 @@ class StepsStub(_orbit.ServiceStub):
         self,
         step_question: 'StepQuestion',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'StepReport':
         """Says what has become of an attempt at a step."""
+        if step_question.__class__ is not StepQuestion:
+            _orbit.check_request('/orbit.lite.Steps/AwaitStep', step_question, StepQuestion)
         return await self._unary_unary(
             '/orbit.lite.Steps/AwaitStep',
             step_question,
@@ -5071,10 +5670,14 @@ class StepsStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {'await_step': ('/orbit.lite.Steps/AwaitStep', _const.Cardinality.UNARY_UNARY, StepQuestion, StepReport)}
+
 
 class StepsBase(_orbit.ServiceBase):
     """Lets an actor's new home take the outcome of a step that another process has begun. Only nodes call it."""
 
+    @_orbit.handler
     async def await_step(self, step_question: 'StepQuestion') -> 'StepReport':
         """Says what has become of an attempt at a step."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5136,11 +5739,13 @@ class SubscriptionsStub(_orbit.ServiceStub):
         self,
         subscribe_request: 'SubscribeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[SubscriptionUpdate]':
+    ) -> '_typing.AsyncGenerator[SubscriptionUpdate, None]':
         """Sends the result of a read-only method, now and whenever it changes."""
+        if subscribe_request.__class__ is not SubscribeRequest:
+            _orbit.check_request('/orbit.lite.Subscriptions/Watch', subscribe_request, SubscribeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Subscriptions/Watch',
             subscribe_request,
@@ -5157,13 +5762,15 @@ class SubscriptionsStub(_orbit.ServiceStub):
         self,
         subscribe_request: 'SubscribeRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[SubscriptionUpdate]':
+    ) -> '_typing.AsyncGenerator[SubscriptionUpdate, None]':
         """Sends an update without content once the subscription stands, and then each event. OUT_OF_RANGE and NOT_FOUND
         with the "orbit-code" ORB-1360 mean that the cursor has expired.
         """
+        if subscribe_request.__class__ is not SubscribeRequest:
+            _orbit.check_request('/orbit.lite.Subscriptions/Events', subscribe_request, SubscribeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Subscriptions/Events',
             subscribe_request,
@@ -5176,6 +5783,22 @@ class SubscriptionsStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'watch': (
+                '/orbit.lite.Subscriptions/Watch',
+                _const.Cardinality.UNARY_STREAM,
+                SubscribeRequest,
+                SubscriptionUpdate,
+            ),
+            'events': (
+                '/orbit.lite.Subscriptions/Events',
+                _const.Cardinality.UNARY_STREAM,
+                SubscribeRequest,
+                SubscriptionUpdate,
+            ),
+        }
+
 
 class SubscriptionsBase(_orbit.ServiceBase):
     """Sends an actor's updates for as long as the caller listens. Any node of a cluster accepts a subscription:
@@ -5185,6 +5808,7 @@ class SubscriptionsBase(_orbit.ServiceBase):
     The node follows the actor when it moves. After UNAVAILABLE, subscribe again at any node, with the last cursor.
     """
 
+    @_orbit.handler
     async def watch(self, subscribe_request: 'SubscribeRequest') -> '_typing.AsyncIterator[SubscriptionUpdate]':
         """Sends the result of a read-only method, now and whenever it changes."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5194,6 +5818,7 @@ class SubscriptionsBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.watch, stream, request)
 
+    @_orbit.handler
     async def events(self, subscribe_request: 'SubscribeRequest') -> '_typing.AsyncIterator[SubscriptionUpdate]':
         """Sends an update without content once the subscription stands, and then each event. OUT_OF_RANGE and NOT_FOUND
         with the "orbit-code" ORB-1360 mean that the cursor has expired.
@@ -5433,13 +6058,15 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         attend_request: 'AttendRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[AttendResponse]':
+    ) -> '_typing.AsyncGenerator[AttendResponse, None]':
         """Says that a client is there. The node answers at once, and coordinates attempts of the client until this call ends.
         Then it undoes those that go on.
         """
+        if attend_request.__class__ is not AttendRequest:
+            _orbit.check_request('/orbit.lite.Transactions/Attend', attend_request, AttendRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Transactions/Attend',
             attend_request,
@@ -5456,13 +6083,15 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         begin_request: 'BeginRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionOutcome':
         """Begins an attempt before its first call, unless its transaction has committed before. Only transactions that the
         caller has named need it.
         """
+        if begin_request.__class__ is not BeginRequest:
+            _orbit.check_request('/orbit.lite.Transactions/Begin', begin_request, BeginRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Begin',
             begin_request,
@@ -5476,11 +6105,13 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         transacted_call: 'TransactedCall',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactedResult':
         """Calls an actor within an attempt. The first call begins the attempt."""
+        if transacted_call.__class__ is not TransactedCall:
+            _orbit.check_request('/orbit.lite.Transactions/Invoke', transacted_call, TransactedCall)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Invoke',
             transacted_call,
@@ -5494,11 +6125,13 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         nest_request: 'NestRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionOutcome':
         """Begins or ends a transaction with an id of its own inside an attempt. If the id has committed, nothing begins."""
+        if nest_request.__class__ is not NestRequest:
+            _orbit.check_request('/orbit.lite.Transactions/Nest', nest_request, NestRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Nest',
             nest_request,
@@ -5512,10 +6145,12 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         commit_request: 'CommitRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionOutcome':
+        if commit_request.__class__ is not CommitRequest:
+            _orbit.check_request('/orbit.lite.Transactions/Commit', commit_request, CommitRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Commit',
             commit_request,
@@ -5529,13 +6164,15 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         roll_back_request: 'RollBackRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'RollBackResponse':
         """Undoes an attempt whose function raised an error. ABORTED says that the error may come from wrong data, so that the
         function must run again.
         """
+        if roll_back_request.__class__ is not RollBackRequest:
+            _orbit.check_request('/orbit.lite.Transactions/RollBack', roll_back_request, RollBackRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/RollBack',
             roll_back_request,
@@ -5549,11 +6186,13 @@ class TransactionsStub(_orbit.ServiceStub):
         self,
         settle_request: 'SettleRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionOutcome':
         """Returns how a transaction ended. One that has not committed by now is aborted, and never will."""
+        if settle_request.__class__ is not SettleRequest:
+            _orbit.check_request('/orbit.lite.Transactions/Settle', settle_request, SettleRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Settle',
             settle_request,
@@ -5563,12 +6202,29 @@ class TransactionsStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'attend': ('/orbit.lite.Transactions/Attend', _const.Cardinality.UNARY_STREAM, AttendRequest, AttendResponse),
+            'begin': ('/orbit.lite.Transactions/Begin', _const.Cardinality.UNARY_UNARY, BeginRequest, TransactionOutcome),
+            'invoke': ('/orbit.lite.Transactions/Invoke', _const.Cardinality.UNARY_UNARY, TransactedCall, TransactedResult),
+            'nest': ('/orbit.lite.Transactions/Nest', _const.Cardinality.UNARY_UNARY, NestRequest, TransactionOutcome),
+            'commit': ('/orbit.lite.Transactions/Commit', _const.Cardinality.UNARY_UNARY, CommitRequest, TransactionOutcome),
+            'roll_back': (
+                '/orbit.lite.Transactions/RollBack',
+                _const.Cardinality.UNARY_UNARY,
+                RollBackRequest,
+                RollBackResponse,
+            ),
+            'settle': ('/orbit.lite.Transactions/Settle', _const.Cardinality.UNARY_UNARY, SettleRequest, TransactionOutcome),
+        }
+
 
 class TransactionsBase(_orbit.ServiceBase):
     """Runs transactions: calls of several actors that take effect together or not at all. The node that is asked coordinates
     the transaction, so all requests of one attempt go to the same node.
     """
 
+    @_orbit.handler
     async def attend(self, attend_request: 'AttendRequest') -> '_typing.AsyncIterator[AttendResponse]':
         """Says that a client is there. The node answers at once, and coordinates attempts of the client until this call ends.
         Then it undoes those that go on.
@@ -5580,6 +6236,7 @@ class TransactionsBase(_orbit.ServiceBase):
         request = await stream.recv_message()
         await self._call_rpc_handler_server_stream(self.attend, stream, request)
 
+    @_orbit.handler
     async def begin(self, begin_request: 'BeginRequest') -> 'TransactionOutcome':
         """Begins an attempt before its first call, unless its transaction has committed before. Only transactions that the
         caller has named need it.
@@ -5591,6 +6248,7 @@ class TransactionsBase(_orbit.ServiceBase):
         response = await self.begin(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def invoke(self, transacted_call: 'TransactedCall') -> 'TransactedResult':
         """Calls an actor within an attempt. The first call begins the attempt."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5600,6 +6258,7 @@ class TransactionsBase(_orbit.ServiceBase):
         response = await self.invoke(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def nest(self, nest_request: 'NestRequest') -> 'TransactionOutcome':
         """Begins or ends a transaction with an id of its own inside an attempt. If the id has committed, nothing begins."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5609,6 +6268,7 @@ class TransactionsBase(_orbit.ServiceBase):
         response = await self.nest(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def commit(self, commit_request: 'CommitRequest') -> 'TransactionOutcome':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -5617,6 +6277,7 @@ class TransactionsBase(_orbit.ServiceBase):
         response = await self.commit(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def roll_back(self, roll_back_request: 'RollBackRequest') -> 'RollBackResponse':
         """Undoes an attempt whose function raised an error. ABORTED says that the error may come from wrong data, so that the
         function must run again.
@@ -5628,6 +6289,7 @@ class TransactionsBase(_orbit.ServiceBase):
         response = await self.roll_back(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def settle(self, settle_request: 'SettleRequest') -> 'TransactionOutcome':
         """Returns how a transaction ended. One that has not committed by now is aborted, and never will."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5691,11 +6353,13 @@ class TransactionPeerStub(_orbit.ServiceStub):
         self,
         transacted_call: 'TransactedCall',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactedResult':
         """Calls an actor of this node, and locks it until the transaction ends."""
+        if transacted_call.__class__ is not TransactedCall:
+            _orbit.check_request('/orbit.lite.TransactionPeer/TakePart', transacted_call, TransactedCall)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/TakePart',
             transacted_call,
@@ -5709,11 +6373,13 @@ class TransactionPeerStub(_orbit.ServiceStub):
         self,
         ask_request: 'AskRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AskResponse':
         """Asks the coordinator how far an attempt is."""
+        if ask_request.__class__ is not AskRequest:
+            _orbit.check_request('/orbit.lite.TransactionPeer/Ask', ask_request, AskRequest)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Ask',
             ask_request,
@@ -5727,11 +6393,13 @@ class TransactionPeerStub(_orbit.ServiceStub):
         self,
         transaction_context: 'TransactionContext',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ReleaseResponse':
         """Undoes what an attempt did to the actors of this node, and ends its locks."""
+        if transaction_context.__class__ is not TransactionContext:
+            _orbit.check_request('/orbit.lite.TransactionPeer/Release', transaction_context, TransactionContext)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Release',
             transaction_context,
@@ -5745,11 +6413,13 @@ class TransactionPeerStub(_orbit.ServiceStub):
         self,
         finish_request: 'FinishRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'FinishResponse':
         """Says that an attempt has committed, and ends its locks. Only where nodes do not learn that from a replicated log."""
+        if finish_request.__class__ is not FinishRequest:
+            _orbit.check_request('/orbit.lite.TransactionPeer/Finish', finish_request, FinishRequest)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Finish',
             finish_request,
@@ -5763,11 +6433,13 @@ class TransactionPeerStub(_orbit.ServiceStub):
         self,
         follow_request: 'FollowRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'FollowResponse':
         """Goes on with the search for calls that wait for each other in a circle."""
+        if follow_request.__class__ is not FollowRequest:
+            _orbit.check_request('/orbit.lite.TransactionPeer/Follow', follow_request, FollowRequest)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Follow',
             follow_request,
@@ -5777,10 +6449,30 @@ class TransactionPeerStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'take_part': (
+                '/orbit.lite.TransactionPeer/TakePart',
+                _const.Cardinality.UNARY_UNARY,
+                TransactedCall,
+                TransactedResult,
+            ),
+            'ask': ('/orbit.lite.TransactionPeer/Ask', _const.Cardinality.UNARY_UNARY, AskRequest, AskResponse),
+            'release': (
+                '/orbit.lite.TransactionPeer/Release',
+                _const.Cardinality.UNARY_UNARY,
+                TransactionContext,
+                ReleaseResponse,
+            ),
+            'finish': ('/orbit.lite.TransactionPeer/Finish', _const.Cardinality.UNARY_UNARY, FinishRequest, FinishResponse),
+            'follow': ('/orbit.lite.TransactionPeer/Follow', _const.Cardinality.UNARY_UNARY, FollowRequest, FollowResponse),
+        }
+
 
 class TransactionPeerBase(_orbit.ServiceBase):
     """What the nodes of a cluster tell each other about transactions."""
 
+    @_orbit.handler
     async def take_part(self, transacted_call: 'TransactedCall') -> 'TransactedResult':
         """Calls an actor of this node, and locks it until the transaction ends."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5790,6 +6482,7 @@ class TransactionPeerBase(_orbit.ServiceBase):
         response = await self.take_part(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def ask(self, ask_request: 'AskRequest') -> 'AskResponse':
         """Asks the coordinator how far an attempt is."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5799,6 +6492,7 @@ class TransactionPeerBase(_orbit.ServiceBase):
         response = await self.ask(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def release(self, transaction_context: 'TransactionContext') -> 'ReleaseResponse':
         """Undoes what an attempt did to the actors of this node, and ends its locks."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5808,6 +6502,7 @@ class TransactionPeerBase(_orbit.ServiceBase):
         response = await self.release(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def finish(self, finish_request: 'FinishRequest') -> 'FinishResponse':
         """Says that an attempt has committed, and ends its locks. Only where nodes do not learn that from a replicated log."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
@@ -5817,6 +6512,7 @@ class TransactionPeerBase(_orbit.ServiceBase):
         response = await self.finish(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def follow(self, follow_request: 'FollowRequest') -> 'FollowResponse':
         """Goes on with the search for calls that wait for each other in a circle."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)

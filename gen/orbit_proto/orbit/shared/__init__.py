@@ -12,6 +12,7 @@ import datetime as _datetime
 import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.config as _config
 import typing as _typing
 
 
@@ -57,10 +58,10 @@ class ConnectionServiceStub(_orbit.ServiceStub):
         self,
         message_proto_iterator: '_typing.AsyncIterable[MessageProto] | _typing.Iterable[MessageProto]',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[MessageProto]':
+    ) -> '_typing.AsyncGenerator[MessageProto, None]':
         _replies = self._stream_stream(
             '/orbit.shared.ConnectionService/OpenStream',
             message_proto_iterator,
@@ -78,10 +79,16 @@ class ConnectionServiceStub(_orbit.ServiceStub):
         self,
         connection_info_request_proto: 'ConnectionInfoRequestProto',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ConnectionInfoResponseProto':
+        if connection_info_request_proto.__class__ is not ConnectionInfoRequestProto:
+            _orbit.check_request(
+                '/orbit.shared.ConnectionService/GetConnectionInfo',
+                connection_info_request_proto,
+                ConnectionInfoRequestProto,
+            )
         return await self._unary_unary(
             '/orbit.shared.ConnectionService/GetConnectionInfo',
             connection_info_request_proto,
@@ -91,8 +98,25 @@ class ConnectionServiceStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'open_stream': (
+                '/orbit.shared.ConnectionService/OpenStream',
+                _const.Cardinality.STREAM_STREAM,
+                MessageProto,
+                MessageProto,
+            ),
+            'get_connection_info': (
+                '/orbit.shared.ConnectionService/GetConnectionInfo',
+                _const.Cardinality.UNARY_UNARY,
+                ConnectionInfoRequestProto,
+                ConnectionInfoResponseProto,
+            ),
+        }
+
 
 class ConnectionServiceBase(_orbit.ServiceBase):
+    @_orbit.handler
     async def open_stream(
         self,
         message_proto_iterator: '_typing.AsyncIterator[MessageProto]',
@@ -104,6 +128,7 @@ class ConnectionServiceBase(_orbit.ServiceBase):
         request = stream.__aiter__()
         await self._call_rpc_handler_server_stream(self.open_stream, stream, request)
 
+    @_orbit.handler
     async def get_connection_info(
         self,
         connection_info_request_proto: 'ConnectionInfoRequestProto',
@@ -155,10 +180,12 @@ class HealthServiceStub(_orbit.ServiceStub):
         self,
         health_check_request: 'HealthCheckRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthCheckResponse':
+        if health_check_request.__class__ is not HealthCheckRequest:
+            _orbit.check_request('/orbit.shared.HealthService/Check', health_check_request, HealthCheckRequest)
         return await self._unary_unary(
             '/orbit.shared.HealthService/Check',
             health_check_request,
@@ -172,10 +199,12 @@ class HealthServiceStub(_orbit.ServiceStub):
         self,
         health_check_request: 'HealthCheckRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[HealthCheckResponse]':
+    ) -> '_typing.AsyncGenerator[HealthCheckResponse, None]':
+        if health_check_request.__class__ is not HealthCheckRequest:
+            _orbit.check_request('/orbit.shared.HealthService/Watch', health_check_request, HealthCheckRequest)
         _replies = self._unary_stream(
             '/orbit.shared.HealthService/Watch',
             health_check_request,
@@ -188,8 +217,25 @@ class HealthServiceStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'check': (
+                '/orbit.shared.HealthService/Check',
+                _const.Cardinality.UNARY_UNARY,
+                HealthCheckRequest,
+                HealthCheckResponse,
+            ),
+            'watch': (
+                '/orbit.shared.HealthService/Watch',
+                _const.Cardinality.UNARY_STREAM,
+                HealthCheckRequest,
+                HealthCheckResponse,
+            ),
+        }
+
 
 class HealthServiceBase(_orbit.ServiceBase):
+    @_orbit.handler
     async def check(self, health_check_request: 'HealthCheckRequest') -> 'HealthCheckResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -198,6 +244,7 @@ class HealthServiceBase(_orbit.ServiceBase):
         response = await self.check(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def watch(
         self,
         health_check_request: 'HealthCheckRequest',

@@ -6,6 +6,7 @@ import betterproto as _betterproto
 import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.config as _config
 import typing as _typing
 
 
@@ -195,10 +196,16 @@ class TransactionServiceStub(_orbit.ServiceStub):
         self,
         transaction_message_request: 'TransactionMessageRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionMessageResponse':
+        if transaction_message_request.__class__ is not TransactionMessageRequest:
+            _orbit.check_request(
+                '/orbit.transactions.TransactionService/SendTransactionMessage',
+                transaction_message_request,
+                TransactionMessageRequest,
+            )
         return await self._unary_unary(
             '/orbit.transactions.TransactionService/SendTransactionMessage',
             transaction_message_request,
@@ -212,10 +219,16 @@ class TransactionServiceStub(_orbit.ServiceStub):
         self,
         broadcast_message_request: 'BroadcastMessageRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'BroadcastMessageResponse':
+        if broadcast_message_request.__class__ is not BroadcastMessageRequest:
+            _orbit.check_request(
+                '/orbit.transactions.TransactionService/BroadcastTransactionMessage',
+                broadcast_message_request,
+                BroadcastMessageRequest,
+            )
         return await self._unary_unary(
             '/orbit.transactions.TransactionService/BroadcastTransactionMessage',
             broadcast_message_request,
@@ -229,10 +242,16 @@ class TransactionServiceStub(_orbit.ServiceStub):
         self,
         health_check_request: 'HealthCheckRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthCheckResponse':
+        if health_check_request.__class__ is not HealthCheckRequest:
+            _orbit.check_request(
+                '/orbit.transactions.TransactionService/TransactionHealthCheck',
+                health_check_request,
+                HealthCheckRequest,
+            )
         return await self._unary_unary(
             '/orbit.transactions.TransactionService/TransactionHealthCheck',
             health_check_request,
@@ -246,10 +265,16 @@ class TransactionServiceStub(_orbit.ServiceStub):
         self,
         transaction_status_request: 'TransactionStatusRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionStatusResponse':
+        if transaction_status_request.__class__ is not TransactionStatusRequest:
+            _orbit.check_request(
+                '/orbit.transactions.TransactionService/GetTransactionStatus',
+                transaction_status_request,
+                TransactionStatusRequest,
+            )
         return await self._unary_unary(
             '/orbit.transactions.TransactionService/GetTransactionStatus',
             transaction_status_request,
@@ -259,12 +284,41 @@ class TransactionServiceStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'send_transaction_message': (
+                '/orbit.transactions.TransactionService/SendTransactionMessage',
+                _const.Cardinality.UNARY_UNARY,
+                TransactionMessageRequest,
+                TransactionMessageResponse,
+            ),
+            'broadcast_transaction_message': (
+                '/orbit.transactions.TransactionService/BroadcastTransactionMessage',
+                _const.Cardinality.UNARY_UNARY,
+                BroadcastMessageRequest,
+                BroadcastMessageResponse,
+            ),
+            'transaction_health_check': (
+                '/orbit.transactions.TransactionService/TransactionHealthCheck',
+                _const.Cardinality.UNARY_UNARY,
+                HealthCheckRequest,
+                HealthCheckResponse,
+            ),
+            'get_transaction_status': (
+                '/orbit.transactions.TransactionService/GetTransactionStatus',
+                _const.Cardinality.UNARY_UNARY,
+                TransactionStatusRequest,
+                TransactionStatusResponse,
+            ),
+        }
+
 
 class TransactionServiceBase(_orbit.ServiceBase):
     """Two-phase commit among actors. Node ids are text: "(namespace:key)". All times are in milliseconds,
     points in time since the Unix epoch.
     """
 
+    @_orbit.handler
     async def send_transaction_message(
         self,
         transaction_message_request: 'TransactionMessageRequest',
@@ -276,6 +330,7 @@ class TransactionServiceBase(_orbit.ServiceBase):
         response = await self.send_transaction_message(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def broadcast_transaction_message(
         self,
         broadcast_message_request: 'BroadcastMessageRequest',
@@ -287,6 +342,7 @@ class TransactionServiceBase(_orbit.ServiceBase):
         response = await self.broadcast_transaction_message(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def transaction_health_check(self, health_check_request: 'HealthCheckRequest') -> 'HealthCheckResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -295,6 +351,7 @@ class TransactionServiceBase(_orbit.ServiceBase):
         response = await self.transaction_health_check(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def get_transaction_status(
         self,
         transaction_status_request: 'TransactionStatusRequest',

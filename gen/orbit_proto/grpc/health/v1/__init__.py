@@ -7,6 +7,7 @@ import contextlib as _contextlib
 import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.config as _config
 import typing as _typing
 
 
@@ -46,10 +47,12 @@ class HealthStub(_orbit.ServiceStub):
         self,
         health_check_request: 'HealthCheckRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthCheckResponse':
+        if health_check_request.__class__ is not HealthCheckRequest:
+            _orbit.check_request('/grpc.health.v1.Health/Check', health_check_request, HealthCheckRequest)
         return await self._unary_unary(
             '/grpc.health.v1.Health/Check',
             health_check_request,
@@ -63,10 +66,12 @@ class HealthStub(_orbit.ServiceStub):
         self,
         health_list_request: 'HealthListRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthListResponse':
+        if health_list_request.__class__ is not HealthListRequest:
+            _orbit.check_request('/grpc.health.v1.Health/List', health_list_request, HealthListRequest)
         return await self._unary_unary(
             '/grpc.health.v1.Health/List',
             health_list_request,
@@ -80,10 +85,12 @@ class HealthStub(_orbit.ServiceStub):
         self,
         health_check_request: 'HealthCheckRequest',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[HealthCheckResponse]':
+    ) -> '_typing.AsyncGenerator[HealthCheckResponse, None]':
+        if health_check_request.__class__ is not HealthCheckRequest:
+            _orbit.check_request('/grpc.health.v1.Health/Watch', health_check_request, HealthCheckRequest)
         _replies = self._unary_stream(
             '/grpc.health.v1.Health/Watch',
             health_check_request,
@@ -96,10 +103,28 @@ class HealthStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'check': (
+                '/grpc.health.v1.Health/Check',
+                _const.Cardinality.UNARY_UNARY,
+                HealthCheckRequest,
+                HealthCheckResponse,
+            ),
+            'list': ('/grpc.health.v1.Health/List', _const.Cardinality.UNARY_UNARY, HealthListRequest, HealthListResponse),
+            'watch': (
+                '/grpc.health.v1.Health/Watch',
+                _const.Cardinality.UNARY_STREAM,
+                HealthCheckRequest,
+                HealthCheckResponse,
+            ),
+        }
+
 
 class HealthBase(_orbit.ServiceBase):
     """The gRPC Health Checking Protocol, with List of gRFC A90."""
 
+    @_orbit.handler
     async def check(self, health_check_request: 'HealthCheckRequest') -> 'HealthCheckResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -108,6 +133,7 @@ class HealthBase(_orbit.ServiceBase):
         response = await self.check(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def list(self, health_list_request: 'HealthListRequest') -> 'HealthListResponse':
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
@@ -116,6 +142,7 @@ class HealthBase(_orbit.ServiceBase):
         response = await self.list(request)
         await stream.send_message(response)
 
+    @_orbit.handler
     async def watch(
         self,
         health_check_request: 'HealthCheckRequest',

@@ -6,6 +6,7 @@ import contextlib as _contextlib
 import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.config as _config
 import typing as _typing
 
 
@@ -71,10 +72,10 @@ class ServerReflectionStub(_orbit.ServiceStub):
         self,
         server_reflection_request_iterator: '_typing.AsyncIterable[ServerReflectionRequest] | _typing.Iterable[ServerReflectionRequest]',
         *,
-        timeout: 'float | None' = None,
+        timeout: '_config.Duration | None' = None,
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
-    ) -> '_typing.AsyncIterator[ServerReflectionResponse]':
+    ) -> '_typing.AsyncGenerator[ServerReflectionResponse, None]':
         _replies = self._stream_stream(
             '/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo',
             server_reflection_request_iterator,
@@ -88,8 +89,19 @@ class ServerReflectionStub(_orbit.ServiceStub):
             async for _reply in _replies:
                 yield _reply
 
+    def __methods__(self) -> _typing.Any:
+        return {
+            'server_reflection_info': (
+                '/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo',
+                _const.Cardinality.STREAM_STREAM,
+                ServerReflectionRequest,
+                ServerReflectionResponse,
+            ),
+        }
+
 
 class ServerReflectionBase(_orbit.ServiceBase):
+    @_orbit.handler
     async def server_reflection_info(
         self,
         server_reflection_request_iterator: '_typing.AsyncIterator[ServerReflectionRequest]',

@@ -1,0 +1,145 @@
+"""What people usually write with gRPC. A type checker must refuse the lines that end in `wrong`, and no others."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
+from datetime import timedelta
+from hmac import compare_digest
+from typing import assert_type
+
+from notes_proto.notes import Count, Note, NotesBase, NotesStub
+
+from orbit_lite import (
+    BlockingChannel,
+    Channel,
+    ConnectionPool,
+    RaftConfig,
+    RetryConfig,
+    Server,
+    Status,
+    TransportConfig,
+)
+from orbit_lite.codec.well_known import Empty
+from orbit_lite.rpc import (
+    ClientCall,
+    InvalidArgument,
+    Metadata,
+    ServerApp,
+    ServerCall,
+    ServerConfig,
+    current_call,
+    current_metadata,
+    in_thread,
+    open_call,
+)
+from orbit_lite.rpc.interceptors import InterceptedCall
+
+MINUTE = timedelta(minutes=1)
+
+
+class Notes(NotesBase):
+    async def add(self, request: Note) -> Count:
+        return Count(1)
+
+    async def clear(self, request: Empty) -> None:
+        pass
+
+    @in_thread
+    def list(self, request: Empty) -> Iterator[Note]:
+        call = current_call()
+        while call is not None and not call.is_over:
+            yield Note("again")
+
+    async def upload(self, requests: AsyncIterator[Note]) -> Count:
+        return Count(len([note async for note in requests]))
+
+    async def chat(self, requests: AsyncIterator[Note]) -> AsyncIterator[Count]:
+        async for note in requests:
+            yield Count(len(note.text))
+
+
+def check_token(call: ServerCall) -> bool:
+    assert_type(call.metadata.get("key-bin", b""), bytes)
+    return compare_digest(call.metadata.get("authorization", "").encode(), b"sesame")
+
+
+@asynccontextmanager
+async def validate(call: ServerCall) -> AsyncIterator[None]:
+    if not call.method.client_streaming and await call.recv_message() == Note():
+        raise InvalidArgument("the note is empty")
+    call.add_trailing_metadata({"x-request-id": call.metadata.get("x-request-id") or "none"})
+    yield
+
+
+@asynccontextmanager
+async def sign(call: ClientCall) -> AsyncIterator[None]:
+    call.metadata = {**call.metadata, "authorization": "sesame"}
+    yield
+
+
+@asynccontextmanager
+async def number(call: InterceptedCall) -> AsyncIterator[None]:
+    call.metadata = Metadata([*call.metadata.items(), ("x-request-id", "7")])
+    yield
+
+
+async def use(stub: NotesStub) -> None:
+    assert await stub.clear(timeout=MINUTE, metadata=current_metadata()) == Empty()
+    async with aclosing(stub.list()) as notes:
+        assert (await anext(notes)).text == "again"
+    async with open_call(stub.chat, timeout=MINUTE) as call:
+        assert_type(call, ClientCall[Note, Count])
+        await call.send_message(Note("four"))
+        assert await call.recv_message() == Count(4)
+    async with open_call(stub.list) as listing:
+        await listing.send_message(Empty())
+        assert assert_type(await listing.recv_message(), Note | None) == Note("again")
+    assert_type(open_call(stub.add), ClientCall[Note, Count])
+    assert_type(open_call(stub.upload), ClientCall[Note, Count])
+
+
+def use_blocking(address: str) -> None:
+    with BlockingChannel(address, interceptors=[sign]) as channel:
+        stub = NotesStub(channel)
+        assert assert_type(channel.call(stub.clear, timeout=MINUTE), Empty) == Empty()
+        assert channel.stub(NotesStub).clear() == Empty()
+        with channel.call(stub.list) as notes:
+            assert next(notes).text == "again"
+
+
+async def main() -> None:
+    config = replace(TransportConfig(connect_timeout=MINUTE, tcp_keepalive=None), request_timeout=MINUTE)
+    assert assert_type(config.connect_timeout, float) == 60
+    assert RaftConfig(election_timeout_max=MINUTE).election_timeout_max == 60
+    retry = RetryConfig(idempotent_methods={"/notes.Notes/Clear"}, retryable_codes={Status.UNAVAILABLE})
+    app = ServerApp([Notes()], guard=check_token, interceptors=[validate], config=ServerConfig(cancel_grace=MINUTE))
+    async with Server(app) as server:
+        await server.start("127.0.0.1:0")
+        address = server.addresses[0]
+        async with Channel(address, interceptors=[sign, number]) as channel:
+            await use(NotesStub(channel, timeout=MINUTE))
+        async with ConnectionPool(config, retry=retry, interceptors=[sign]) as pool:
+            await use(NotesStub(pool.channel(address)))
+        await asyncio.to_thread(use_blocking, address)
+
+
+class Mistaken(NotesBase):
+    async def add(self, request: Count) -> Count:  # wrong
+        return request
+
+    async def upload(self, requests: AsyncIterator[Note]) -> None:  # wrong
+        pass
+
+
+async def mistakes(stub: NotesStub, channel: BlockingChannel) -> None:
+    print(Note().txet)  # wrong
+    await stub.add()  # wrong
+    await stub.add(Count())  # wrong
+    await open_call(stub.chat).send_message(Count())  # wrong
+    channel.call(stub.add)  # wrong
+    TransportConfig(connect_timeout=None)  # wrong
+    TransportConfig().connect_timeout = 1.0  # wrong
+
+
+asyncio.run(main())
