@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any
 
 import pytest
@@ -133,3 +136,62 @@ async def test_the_attempts_of_a_balanced_call_have_a_common_parent(traced: Any,
             await channel.unary_unary(PATH, StringValue("unknown"), StringValue)
     first, second, call, _ = (one for one in spans.get_finished_spans() if one.kind.name != "SERVER")
     assert first.parent.span_id == second.parent.span_id == call.context.span_id
+
+
+@pytest.fixture(params=["channel", "pool", "balancer"])
+async def connect(request):
+    """A function that returns a channel to an address, which traces every call."""
+    async with AsyncExitStack() as stack:
+        pool = await stack.enter_async_context(ConnectionPool(tracing=CallTracing(1.0)))
+
+        async def connect(address):
+            if request.param == "pool":
+                return pool.channel(address)
+            if request.param == "balancer":
+                return BalancedChannel(address, pool=pool)
+            return await stack.enter_async_context(Channel.from_url(address, tracing=CallTracing(1.0)))
+
+        yield connect
+
+
+async def ask_once(channel):
+    await channel.unary_unary(PATH, StringValue("a"), StringValue)
+
+
+async def ask_for_stream(channel):
+    async with channel.request(PATH, Cardinality.UNARY_STREAM, StringValue, StringValue) as call:
+        await call.send_message(StringValue("a"), end=True)
+        await call.recv_message()
+
+
+@pytest.mark.parametrize("ask", [ask_once, ask_for_stream])
+async def test_the_span_of_a_cancelled_call_has_a_status(traced, spans, connect, ask):
+    async def cancel_the_caller(stream):
+        calling.cancel()
+        await asyncio.Event().wait()
+
+    calling = asyncio.create_task(ask(await connect(await traced(cancel_the_caller))))
+    with pytest.raises(asyncio.CancelledError):
+        await calling
+    (span,) = (span for span in spans.get_finished_spans() if span.kind.name == "CLIENT")
+    assert span.attributes["rpc.status_code"] == "CANCELLED"
+
+
+@pytest.mark.parametrize("ask", [ask_once, ask_for_stream])
+@pytest.mark.usefixtures("spans")
+async def test_a_propagator_may_spell_its_header_with_capitals(traced, connect, ask, request):
+    from opentelemetry import propagate
+
+    class LikeXRay(propagate.composite.CompositePropagator):
+        def inject(self, carrier, context=None, setter=None):
+            carrier["X-Amzn-Trace-Id"] = "Root=1"
+
+    async def note(stream):
+        received.append(stream.metadata["x-amzn-trace-id"])
+        await echo(stream)
+
+    received = []
+    request.addfinalizer(partial(propagate.set_global_textmap, propagate.get_global_textmap()))
+    propagate.set_global_textmap(LikeXRay([]))
+    await ask(await connect(await traced(note)))
+    assert received == ["Root=1"]
