@@ -57,6 +57,21 @@ async def test_a_cancelled_read_loses_no_event(etcd: Etcd) -> None:
         assert seen == sorted(await writes)
 
 
+@pytest.mark.slow
+async def test_a_watch_outlives_a_task_that_has_read_it_and_failed(server: LocalEtcd, etcd: Etcd) -> None:
+    """Since etcd 3.5.18, the reader of a silent watch sends requests for progress."""
+
+    async def poll() -> None:
+        async with asyncio.timeout(4):
+            await watch.next_batch()
+
+    async with Etcd(server.url, timeout=4) as impatient, impatient.watch("a") as watch:
+        with pytest.raises(TimeoutError):
+            await asyncio.create_task(poll())
+        await etcd.put("a", "new")
+        assert (await anext(watch)).value == b"new"
+
+
 async def test_more_data_than_a_message_holds_arrives_whole_and_an_unread_watch_blocks_nothing(etcd: Etcd) -> None:
     async with etcd.watch("", prefix=True, previous=True) as watch:
         for number in range(17):
