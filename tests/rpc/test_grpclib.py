@@ -342,6 +342,35 @@ async def test_the_deadline_covers_each_listener(name):
     assert caught.value.executed is (Executed.NO if name == "SendRequest" else Executed.MAYBE)
 
 
+async def read_after(pause, name, listener):
+    """Make a call with a timeout of 0.3 s, and read its replies after a pause."""
+    async with connected(Service(echo_once, Cardinality.UNARY_STREAM)) as (channel, _), asyncio.timeout(20):
+        events.listen(channel, getattr(events, name), listener)
+        async with channel.request(PATH, Cardinality.UNARY_STREAM, StringValue, StringValue, timeout=0.3) as call:
+            await call.send_message(StringValue("x"), end=True)
+            await asyncio.sleep(pause)
+            return [reply.value async for reply in call]
+
+
+@pytest.mark.usefixtures("idle_time")
+@pytest.mark.parametrize("name", ["RecvInitialMetadata", "RecvMessage", "RecvTrailingMetadata"])
+@pytest.mark.parametrize("pause", [0.25, 0.35], ids=["across the deadline", "after the deadline"])
+async def test_a_listener_that_awaits_loses_no_answer_that_came_in_time(name, pause):
+    async def audit(event):
+        await asyncio.sleep(0.1)
+        heard.append(type(event).__name__)
+
+    heard = []
+    assert await read_after(pause, name, audit) == ["x"]
+    assert heard == [name]
+
+
+@pytest.mark.usefixtures("idle_time")
+async def test_a_listener_that_hangs_after_the_deadline_is_cancelled():
+    with pytest.raises(rpc.DeadlineExceeded):
+        await read_after(0.35, "RecvMessage", lambda event: asyncio.Event().wait())
+
+
 async def test_a_server_warns_once_of_clients_without_alpn_and_its_advice_works(caplog):
     async def ask():
         config = Configuration(ssl_target_name_override="localhost")
