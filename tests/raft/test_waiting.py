@@ -63,3 +63,14 @@ async def test_all_have_failed_when_the_node_has_stopped(lab):
     await asyncio.sleep(5)
     await lab.network.stop(node)
     assert all(isinstance(request.exception(), NotLeader) for request in waiting)
+
+
+@in_virtual_time
+async def test_proposals_that_cannot_reach_a_distant_leader_are_refused_and_not_lost(lab):
+    node = await follower_of(lab)
+    lab.network.delay = 0.03
+    lab.network.cut.add((node.node_id, node.get_leader()))
+    proposals = [node.propose("data", b"x", timeout=0.5) for _ in range(100)]
+    errors = await asyncio.gather(*proposals, return_exceptions=True)
+    refused = [error for error in errors if isinstance(error, NotLeader)]
+    assert len(refused) >= 99  # the deadline may interrupt the proposal that tries for all
