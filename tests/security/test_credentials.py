@@ -193,11 +193,17 @@ def test_a_stranger_s_certificate_is_not_taken(authority: Any, new_authority: An
         ClusterCredentials(mixed, "bank").load()
 
 
-async def test_files_are_watched(authority: Any, place: CredentialFiles, tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_threads", [True, False])
+async def test_files_are_watched(authority, place, tmp_path, monkeypatch, has_threads):
+    def refuse(thread):
+        raise RuntimeError("can't start new thread")
+
     credentials = ClusterCredentials(place, "bank")
     before = credentials.for_server()
     watching = asyncio.create_task(credentials.watch(0.001))
     authority.issue(NODE.uri, into=tmp_path / "1")
+    if not has_threads:
+        monkeypatch.setattr("threading.Thread.start", refuse)
     async with asyncio.timeout(10):
         while credentials.for_server() is before:  # noqa: ASYNC110  # nobody is told
             await asyncio.sleep(0.001)
