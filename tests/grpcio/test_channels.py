@@ -183,6 +183,22 @@ def test_only_a_service_config_repeats_calls(sides):
     assert sides.stub("stream_unary", service_config=config)(iter([b"stream"])) == b"1"
 
 
+def test_health_is_checked_under_round_robin_but_not_under_pick_first(sides):
+    def watch(request, context):
+        yield b"\x08\x02"  # NOT_SERVING
+        is_done.wait()
+
+    grpc = sides.server
+    is_done = threading.Event()
+    sides.stack.callback(is_done.set)
+    methods = {"Watch": grpc.unary_stream_rpc_method_handler(watch)}
+    sides.serve(echo)
+    sides.running.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("grpc.health.v1.Health", methods)])
+    config = json.dumps({"healthCheckConfig": {"serviceName": ""}})
+    assert sides.stub(service_config=config)(b"x") == b"x"
+    assert sides.failure(sides.stub(service_config=config, lb_policy_name="round_robin"), b"x")[0] == "UNAVAILABLE"
+
+
 def test_a_service_config_limits_the_time(sides):
     over = threading.Event()
     sides.serve(lambda *_: bytes(over.wait(30)))
