@@ -77,6 +77,29 @@ def test_alerts_fire_when_they_should() -> None:
     promtool("test", "rules", str(ROOT / "tests" / "telemetry" / "alerts.test.yaml"))
 
 
+@needs_promtool
+def test_the_manuals_queries_find_hung_handlers(tmp_path):
+    page = (ROOT / "docs/cluster/telemetry.md").read_text(encoding="utf-8")
+    section = page.partition("## Alert on hung handlers")[2].partition("\n## ")[0]
+    by_status, by_threads = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
+    calls = 'rpc_server_call_duration_seconds_count{{rpc_method="{}", rpc_status_code="{}"}}'
+    series = [
+        {"series": calls.format("shop.Orders/Place", "CANCELLED"), "values": "0+10x10"},
+        {"series": calls.format("shop.Orders/Get", "OK"), "values": "0+10x10"},
+        {"series": calls.format("grpc.health.v1.Health/Watch", "CANCELLED"), "values": "0+10x10"},
+        {"series": "orbit_server_busy_threads", "values": "40x10"},
+    ]
+    hung = {"labels": '{rpc_method="shop.Orders/Place"}', "value": 1}
+    expected = [
+        {"expr": by_status, "eval_time": "10m", "exp_samples": [hung]},
+        {"expr": by_threads, "eval_time": "10m", "exp_samples": [{"labels": "{}", "value": 40}]},
+    ]
+    file = tmp_path / "test.yaml"
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": expected}
+    file.write_text(json.dumps({"tests": [test]}), encoding="utf-8")
+    promtool("test", "rules", str(file))
+
+
 def test_each_alert_watches_metrics_that_exist_and_has_its_section() -> None:
     text = ALERTS.read_text(encoding="utf-8")
     names = re.findall(r"alert: (\w+)", text)
