@@ -16,6 +16,9 @@ __all__ = ["MemoryLogStore"]
 class MemoryLogStore:
     """A LogStore that keeps the Raft log in memory, and loses it with the process.
 
+    It is for tests. A member must not restart under its name with a new `MemoryLogStore()`: its peers cannot tell that
+    it is empty, so an acknowledged write can be lost.
+
     Args:
         store_id: The store's id. Choose a new id for a node that has lost its previous store.
         stored: The initial content, without a snapshot.

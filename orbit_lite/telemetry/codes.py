@@ -488,7 +488,8 @@ CODES: dict[str, Explanation] = {
         "SessionForgotten",
         "A command was repeated so late that the cluster no longer knows whether it was applied.",
         "",
-        "Read the state to find out. Raise `raft.max_sessions` if you have that many clients.",
+        "Read the state to find out. Give each concurrent task its own `client`. "
+        "Raise `raft.max_sessions` if you have that many clients.",
     ),
     "ORB-3012": Explanation(
         "FoundedApart",
