@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -83,6 +84,13 @@ BY_VERSION = paths("""actors/workflows admin/stalls architecture/test_*_internal
     testing/test_clock.py testing/test_plugin.py testing/test_threads.py""")
 WORKFLOWS_AND_CLOCKS = paths("actors/workflows actors/scheduled actors/queues jobs")
 WITH_PEERS = paths("interop grpcio services/test_health_client.py services/test_reflection.py")
+#: Tests whose outcome depends on the version of etcd or PostgreSQL.
+BY_SERVER = paths("""directory/etcd directory/postgres etcd node/cluster/test_database.py node/cluster/test_etcd.py
+    store/postgres""")
+#: The servers of the session `servers`: a Go module, and a package of conda-forge.
+ETCD_MODULE = "go.etcd.io/etcd/server/v3"
+ETCD_VERSION = "v3.7.5"
+POSTGRES = "postgresql=18"
 
 # What to install: requirements, and the names of dependency groups.
 BARE, PEERS, FULL = ".[testing] test", ".[testing] test peers", ".[testing,generate] test peers"
@@ -405,6 +413,33 @@ def install_from_npm(session: nox.Session, folder: str, peer: str) -> None:
         session.run("npm", "ci", "--prefix", modules, *options, external=True, silent=True)
 
 
+@nox.session(tags=["servers"])
+def servers(session: nox.Session) -> None:
+    """Repeat the tests of etcd and PostgreSQL on current versions of both; needs Go and micromamba."""
+    if not (os.environ.get("CI") or (shutil.which("go") and shutil.which("micromamba"))):
+        session.skip("put go and micromamba on PATH")
+    session.install(*requirements(PEERS))
+    with tempfile.TemporaryDirectory() as folder:
+        programs = install_servers(session, Path(folder))
+        session.env["PATH"] = f"{programs}{os.pathsep}{os.environ['PATH']}"
+        session.run("sh", "-c", "etcd --version && postgres --version", external=True)
+        run_tests(session, f"-m 'server and not {OWN}' {BY_SERVER}", command="pytest")
+
+
+def install_servers(session: nox.Session, folder: Path) -> Path:
+    """Install etcd and PostgreSQL below `folder`, and return a folder that has only these two programs."""
+    folder.chmod(0o755)  # root runs PostgreSQL as another user
+    run = partial(session.run, external=True, silent=True)
+    with session.chdir(folder):
+        run("go", "mod", "init", "servers")  # `go install` refuses etcd's module, which has `replace` directives
+        run("go", "get", f"{ETCD_MODULE}@{ETCD_VERSION}")
+        run("go", "build", "-o", "bin/etcd", ETCD_MODULE, env={"CGO_ENABLED": "0"})
+    prefix = folder / "postgres"
+    run("micromamba", "create", "--yes", "--override-channels", "--channel=conda-forge", "--prefix", prefix, POSTGRES)
+    (folder / "bin/postgres").symlink_to(prefix / "bin/postgres")
+    return folder / "bin"
+
+
 @nox.session(python="3.14t")
 def free_threaded(session: nox.Session) -> None:
     """Repeat the tests of orbit_lite.grpcio without the GIL; needs python3.14t on PATH."""
@@ -429,6 +464,17 @@ def lowest(session: nox.Session) -> None:
     session.install(*requirements(PEERS), *(text.replace(">=", "==", 1) for text in DEPENDENCIES), env=UNLOCKED)
     # These check the repository, with tools or texts that need newer versions of click and rich.
     run_tests(session, "--ignore=tests/architecture/test_import_contracts.py --ignore=tests/docs/test_reference.py")
+
+
+@nox.session(python=PYTHONS[0], tags=["lowest_protoc"])
+def lowest_protoc(session: nox.Session) -> None:
+    """Repeat tests of the generator on the lower bound of the extra `generate`."""
+    session.install(*requirements(BARE))
+    session.install(*(text.replace(">=", "==", 1) for text in EXTRAS["generate"]), env=UNLOCKED)
+    run_tests(session, paths("cli/develop/test_generate.py"), command="pytest -m 'not slow'", is_whole=False)
+    session.install("protobuf")  # the locked version, which these tests need as their oracle
+    compared = paths("generator/test_library.py generator/test_messages.py generator/test_well_known.py")
+    run_tests(session, compared, command="pytest -m 'not slow'", is_whole=False)
 
 
 @nox.session

@@ -92,13 +92,14 @@ def test_every_build_gives_the_same_bytes(wheel: Path, tmp_path: Path) -> None:
         assert build(kind, unpacked, tmp_path / kind).read_bytes() == first.read_bytes()
 
 
-def test_the_generate_extra_pins_what_scripts_generate_pins() -> None:
+def test_the_generate_extra_allows_what_scripts_generate_pins() -> None:
     listed = subprocess.run(
         [sys.executable, ROOT / "scripts" / "generate", "--requirements"], capture_output=True, text=True, check=True
     )
-    pins = {(pin.name, pin.specifier) for pin in map(Requirement, listed.stdout.split())}
-    extra = {(pin.name, pin.specifier) for pin in map(Requirement, PROJECT["optional-dependencies"]["generate"])}
-    assert extra <= pins
+    pins = dict(line.split("==") for line in listed.stdout.split())
+    (extra,) = map(Requirement, PROJECT["optional-dependencies"]["generate"])
+    assert pins[extra.name] in extra.specifier
+    assert f"\n{extra.name}=={pins[extra.name]} " in (ROOT / "requirements-dev.txt").read_text(encoding="utf-8")
 
 
 def test_the_lock_has_a_version_for_every_requirement() -> None:
