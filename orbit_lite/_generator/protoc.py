@@ -7,6 +7,7 @@ since it also generates orbit_proto.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -80,10 +81,24 @@ def generate(
         )
         said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if done.returncode:
+            said += _advice_on_google_files(done.stderr, include)
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
         names = [_import_name(path, include) for path in found]
         files = from_descriptor_set(output, names, nullable=nullable, standalone=standalone).files
         return Generated(files, tuple(said))
+
+
+def _advice_on_google_files(errors: str, include: Sequence[Path]) -> list[str]:
+    """Return a line on where to get a file below google/api/ or google/rpc/ that protoc misses, or else no line."""
+    missing = re.search(r"^(google/(?:api|rpc)/\S+): File not found", errors, re.MULTILINE)
+    if missing is None:
+        return []
+    name = missing[1]
+    installed = next((folder for folder in sys.path if os.path.isfile(os.path.join(folder, name))), None)
+    install = "`pip install googleapis-common-protos`, then " if installed is None else ""
+    folder = sysconfig.get_path("purelib") if installed is None else os.path.abspath(installed)
+    options = " ".join(f'-I "{path}"' for path in (*include, folder))  # any -I replaces the default
+    return [f"The package googleapis-common-protos has google/api/ and google/rpc/: {install}pass {options}"]
 
 
 def from_descriptor_set(

@@ -12,11 +12,15 @@ from typing import Any, TypeVar, cast
 
 import betterproto
 
+from orbit_lite._kinds import wrong_kind
 from orbit_lite.config import Duration
 
 __all__ = ["ServiceStub"]
 
 T = TypeVar("T", bound=betterproto.Message)
+
+#: Stubs check their channel only at a call, since tests make stubs without a channel, and replace their methods.
+_CHANNEL = "a channel, such as Channel(address) or pool.channel(address)"
 
 
 class ServiceStub(betterproto.ServiceStub):
@@ -44,6 +48,8 @@ class ServiceStub(betterproto.ServiceStub):
     ) -> Coroutine[Any, Any, T]:
         whole = self._whole
         if whole is None:
+            if not hasattr(self.channel, "request"):
+                raise wrong_kind("channel", self.channel, _CHANNEL)
             return super()._unary_unary(
                 route, request, response_type, timeout=timeout, deadline=deadline, metadata=metadata
             )
@@ -60,6 +66,8 @@ class ServiceStub(betterproto.ServiceStub):
     async def _stream_unary(
         self, route: str, request_iterator: Any, request_type: Any, response_type: type[T], **options: Any
     ) -> T:
+        if not hasattr(self.channel, "request"):
+            raise wrong_kind("channel", self.channel, _CHANNEL)
         # betterproto's annotations ask for grpclib's protocol of messages, which pyright finds unmet.
         return await super()._stream_unary(route, request_iterator, request_type, response_type, **options)
 
@@ -74,7 +82,11 @@ class ServiceStub(betterproto.ServiceStub):
     # The results are async generators. A caller that stops early must close them, which ends the call.
 
     def _unary_stream(self, *args: Any, **options: Any) -> AsyncGenerator[Any, None]:
+        if not hasattr(self.channel, "request"):
+            raise wrong_kind("channel", self.channel, _CHANNEL)
         return cast(AsyncGenerator[Any, None], super()._unary_stream(*args, **options))
 
     def _stream_stream(self, *args: Any, **options: Any) -> AsyncGenerator[Any, None]:
+        if not hasattr(self.channel, "request"):
+            raise wrong_kind("channel", self.channel, _CHANNEL)
         return cast(AsyncGenerator[Any, None], super()._stream_stream(*args, **options))

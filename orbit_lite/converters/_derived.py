@@ -19,6 +19,7 @@ from datetime import datetime
 from functools import cache, partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, plan_of, raw_state
 from orbit_lite.converters import presence
 from orbit_lite.converters._forms import FORMS, Form, enum_form
@@ -108,6 +109,7 @@ class Pairing:
         names = [field.name for field in own]
         free = {partner.name: partner for partner in plan.fields}
         self._message, self._unset, self._checked = message, {name: plan.unset[name] for name in free}, checked
+        self._kind = kind
         self._make = partial(_by_keywords, kind, names) if any(field.kw_only for field in own) else kind
         self._readers: list[tuple[str, _Reader]] = []
         self._writers: list[tuple[str, str, _Writer | None]] = []
@@ -131,12 +133,16 @@ class Pairing:
     def write(self, value: Any) -> Any:
         """Convert a dataclass instance to its message, where None leaves a field unset. Raises ConversionError."""
         values = {}
-        for name, partner, write in self._writers:
-            if (part := getattr(value, name)) is not None:
-                values[partner] = part if write is None else write(part)
-        for name, custom in self._customs:
-            if (part := getattr(value, name)) is not None:
-                values.update(zip(custom.names, custom.write(part), strict=True))
+        try:
+            for name, partner, write in self._writers:
+                if (part := getattr(value, name)) is not None:
+                    values[partner] = part if write is None else write(part)
+            for name, custom in self._customs:
+                if (part := getattr(value, name)) is not None:
+                    values.update(zip(custom.names, custom.write(part), strict=True))
+        except AttributeError:
+            check_kind("value", value, self._kind)
+            raise
         return self._message(**values)
 
     def read(self, proto: Any, context: Fields | None = None) -> Any:
@@ -153,8 +159,12 @@ class Pairing:
         if context is not None:
             state = {**state, **context}
         values = []
-        for name, read in self._readers:
-            values.append(read(state, name))
+        try:
+            for name, read in self._readers:
+                values.append(read(state, name))
+        except KeyError:
+            check_kind("proto", proto, self._message)
+            raise
         try:
             return self._make(*values)
         except ParseError as error:

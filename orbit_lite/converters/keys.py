@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters.presence import build, domain, fields, one_of
 from orbit_lite.errors import ConversionError
@@ -61,7 +62,11 @@ class KeyConverter(Converter[Key, KeyProto]):
 
     @staticmethod
     def from_proto(proto: KeyProto) -> Key:
-        return one_of(fields(proto), "key", _KEYS)
+        try:
+            return one_of(fields(proto), "key", _KEYS)
+        except KeyError:
+            check_kind("proto", proto, KeyProto)
+            raise
 
 
 def _no_key(proto: NoKeyProto) -> NoKey:
@@ -101,7 +106,11 @@ class ReferenceTextConverter:
 
     @staticmethod
     def to_text(value: AddressableReference) -> tuple[str, str]:
-        return value.addressable_type, str(value.key)
+        try:
+            return value.addressable_type, str(value.key)
+        except AttributeError:
+            check_kind("value", value, AddressableReference)
+            raise
 
     @staticmethod
     def from_text(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.converters._derived import Converter
 from orbit_lite.converters.keys import AddressableReferenceConverter
 from orbit_lite.converters.nodes import NodeIdConverter
@@ -46,7 +47,11 @@ class InvocationReasonConverter:
 
     @staticmethod
     def to_proto(value: InvocationReason) -> shared.InvocationReasonProto:
-        return shared.InvocationReasonProto(value.value)
+        try:
+            return shared.InvocationReasonProto(value.value)
+        except AttributeError:
+            check_kind("value", value, InvocationReason)
+            raise
 
     @staticmethod
     def from_proto(proto: shared.InvocationReasonProto | int) -> InvocationReason:
@@ -76,7 +81,11 @@ class MessageTargetConverter:
 
     @staticmethod
     def from_proto(proto: shared.MessageTargetProto) -> Target:
-        return one_of(fields(proto), "target", _TARGETS)
+        try:
+            return one_of(fields(proto), "target", _TARGETS)
+        except KeyError:
+            check_kind("proto", proto, shared.MessageTargetProto)
+            raise
 
 
 def _unicast(proto: shared.MessageTargetProtoUnicast) -> Unicast:
@@ -106,23 +115,31 @@ class InvocationRequestConverter:
 
     @staticmethod
     def to_proto(value: InvocationRequest) -> shared.InvocationRequestProto:
-        return build(
-            shared.InvocationRequestProto,
-            reference=AddressableReferenceConverter.to_proto(value.reference),
-            method=value.method,
-            arguments=_text("arguments", value.arguments),
-            reason=InvocationReasonConverter.to_proto(value.reason),
-        )
+        try:
+            return build(
+                shared.InvocationRequestProto,
+                reference=AddressableReferenceConverter.to_proto(value.reference),
+                method=value.method,
+                arguments=_text("arguments", value.arguments),
+                reason=InvocationReasonConverter.to_proto(value.reason),
+            )
+        except AttributeError:
+            check_kind("value", value, InvocationRequest)
+            raise
 
     @staticmethod
     def from_proto(proto: shared.InvocationRequestProto) -> InvocationRequest:
-        state = fields(proto)
-        return InvocationRequest(
-            required(state, "reference", AddressableReferenceConverter.from_proto),
-            text(state, "method"),
-            text(state, "arguments"),
-            InvocationReasonConverter.from_proto(int32(state, "reason")),
-        )
+        try:
+            state = fields(proto)
+            return InvocationRequest(
+                required(state, "reference", AddressableReferenceConverter.from_proto),
+                text(state, "method"),
+                text(state, "arguments"),
+                InvocationReasonConverter.from_proto(int32(state, "reason")),
+            )
+        except KeyError:
+            check_kind("proto", proto, shared.InvocationRequestProto)
+            raise
 
 
 class ConnectionInfoResponseConverter(Converter[InfoResponse, shared.ConnectionInfoResponseProto]):
@@ -152,7 +169,11 @@ class MessageContentConverter:
 
     @staticmethod
     def from_proto(proto: shared.MessageContentProto) -> Content:
-        return one_of(fields(proto), "content", _CONTENTS)
+        try:
+            return one_of(fields(proto), "content", _CONTENTS)
+        except KeyError:
+            check_kind("proto", proto, shared.MessageContentProto)
+            raise
 
 
 def _text(name: str, value: JsonText) -> str:
@@ -190,22 +211,30 @@ class MessageConverter:
 
     @staticmethod
     def to_proto(value: Message) -> shared.MessageProto:
-        return build(
-            shared.MessageProto,
-            message_id=value.message_id,
-            source=None if value.source is None else NodeIdConverter.to_proto(value.source),
-            target=None if value.target is None else MessageTargetConverter.to_proto(value.target),
-            content=MessageContentConverter.to_proto(value.content),
-            attempts=value.attempts,
-        )
+        try:
+            return build(
+                shared.MessageProto,
+                message_id=value.message_id,
+                source=None if value.source is None else NodeIdConverter.to_proto(value.source),
+                target=None if value.target is None else MessageTargetConverter.to_proto(value.target),
+                content=MessageContentConverter.to_proto(value.content),
+                attempts=value.attempts,
+            )
+        except AttributeError:
+            check_kind("value", value, Message)
+            raise
 
     @staticmethod
     def from_proto(proto: shared.MessageProto) -> Message:
-        state = fields(proto)
-        return Message(
-            int64(state, "message_id"),
-            required(state, "content", MessageContentConverter.from_proto),
-            optional(state, "source", NodeIdConverter.from_proto),
-            optional(state, "target", MessageTargetConverter.from_proto),
-            int64(state, "attempts"),
-        )
+        try:
+            state = fields(proto)
+            return Message(
+                int64(state, "message_id"),
+                required(state, "content", MessageContentConverter.from_proto),
+                optional(state, "source", NodeIdConverter.from_proto),
+                optional(state, "target", MessageTargetConverter.from_proto),
+                int64(state, "attempts"),
+            )
+        except KeyError:
+            check_kind("proto", proto, shared.MessageProto)
+            raise

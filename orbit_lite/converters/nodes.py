@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import node_id_from_text
 from orbit_lite.converters.presence import Fields, build, domain, enum_number, fields, text
@@ -39,7 +40,11 @@ class NodeIdConverter(Converter[NodeId, NodeIdProto]):
 
     @staticmethod
     def to_proto(value: NodeId) -> NodeIdProto:
-        return build(NodeIdProto, key=value.key, namespace=value.namespace)
+        try:
+            return build(NodeIdProto, key=value.key, namespace=value.namespace)
+        except AttributeError:
+            check_kind("value", value, NodeId)
+            raise
 
     @staticmethod
     def from_proto(proto: NodeIdProto) -> NodeId:
@@ -47,10 +52,14 @@ class NodeIdConverter(Converter[NodeId, NodeIdProto]):
 
         Orbit-RS leaves those parentheses in when it parses an id from the text form `(namespace:key)`.
         """
-        state = fields(proto)
-        key, namespace = text(state, "key", LONGEST_NODE_ID), text(state, "namespace", LONGEST_NODE_ID)
-        at_fault = "namespace" if key.rstrip(")") else "key"
-        return domain(at_fault, NodeId.normalized, key, namespace)
+        try:
+            state = fields(proto)
+            key, namespace = text(state, "key", LONGEST_NODE_ID), text(state, "namespace", LONGEST_NODE_ID)
+            at_fault = "namespace" if key.rstrip(")") else "key"
+            return domain(at_fault, NodeId.normalized, key, namespace)
+        except KeyError:
+            check_kind("proto", proto, NodeIdProto)
+            raise
 
     @staticmethod
     def to_text(value: NodeId) -> str:
@@ -74,7 +83,11 @@ class NodeStatusConverter:
 
     @staticmethod
     def to_proto(value: NodeStatus) -> NodeStatusProto:
-        return NodeStatusProto(value.value)
+        try:
+            return NodeStatusProto(value.value)
+        except AttributeError:
+            check_kind("value", value, NodeStatus)
+            raise
 
     @staticmethod
     def from_proto(proto: NodeStatusProto | int) -> NodeStatus:
@@ -106,8 +119,9 @@ class NodeInfoConverter(Converter[NodeInfo, NodeInfoProto], checked="port"):
 
     @classmethod
     def to_proto(cls, value: NodeInfo) -> NodeInfoProto:
+        proto = super().to_proto(value)
         _check_lease(value.id, value.lease)
-        return super().to_proto(value)
+        return proto
 
     @classmethod
     def from_proto(cls, proto: NodeInfoProto) -> NodeInfo:

@@ -333,6 +333,9 @@ def inside(name: str, convert: Callable[[Any], _T], value: object) -> _T:
         return convert(value)
     except ConversionError as error:
         raise error.inside(name) from error.__cause__
+    except TypeError as error:
+        error.add_note(f"in the field {name}")
+        raise
 
 
 def domain(name: str, make: Callable[..., _T], *values: object) -> _T:

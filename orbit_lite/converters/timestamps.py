@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.errors import ConversionError
 
 __all__ = ["TimestampConverter"]
@@ -24,8 +25,12 @@ class TimestampConverter:
     @staticmethod
     def to_proto(value: datetime) -> datetime:
         """Return the same moment in UTC. Raises ConversionError for a naive datetime and outside the years 1..9999."""
-        if value.tzinfo is UTC:
-            return value
+        try:
+            if value.tzinfo is UTC:
+                return value
+        except AttributeError:
+            check_kind("value", value, datetime)
+            raise
         if value.utcoffset() is None:
             raise ConversionError("", f"{value} has no time zone")
         try:

@@ -14,6 +14,7 @@ import dataclasses
 from functools import cache, partial
 from typing import Any, Final
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.converters._derived import Converter, Custom, Field, Pairing, write_items
 from orbit_lite.converters._forms import Form
 from orbit_lite.converters.json_text import dump_json, load_json
@@ -67,7 +68,11 @@ class TransactionTargetConverter:
 
     @staticmethod
     def from_proto(proto: wire.Target, key_kinds: KeyKinds = always_string) -> AddressableReference:
-        return reference_in(fields(proto), "actor", key_kinds)
+        try:
+            return reference_in(fields(proto), "actor", key_kinds)
+        except KeyError:
+            check_kind("proto", proto, wire.Target)
+            raise
 
 
 def reference_in(state: Fields, prefix: str, key_kinds: KeyKinds) -> AddressableReference:
@@ -87,29 +92,37 @@ class TransactionOperationConverter:
 
     @staticmethod
     def to_proto(value: TransactionOperation) -> wire.TransactionOperationProto:
-        actor_type, actor_key = ReferenceTextConverter.to_text(value.target_actor)
-        undo = value.compensation_data
-        return build(
-            wire.TransactionOperationProto,
-            operation_id=value.operation_id,
-            target_actor_type=actor_type,
-            target_actor_key=actor_key,
-            operation_type=value.operation_type,
-            operation_data=dump_json("operation_data", value.operation_data),
-            compensation_data=None if undo is None else dump_json("compensation_data", undo),
-        )
+        try:
+            actor_type, actor_key = ReferenceTextConverter.to_text(value.target_actor)
+            undo = value.compensation_data
+            return build(
+                wire.TransactionOperationProto,
+                operation_id=value.operation_id,
+                target_actor_type=actor_type,
+                target_actor_key=actor_key,
+                operation_type=value.operation_type,
+                operation_data=dump_json("operation_data", value.operation_data),
+                compensation_data=None if undo is None else dump_json("compensation_data", undo),
+            )
+        except AttributeError:
+            check_kind("value", value, TransactionOperation)
+            raise
 
     @staticmethod
     def from_proto(proto: wire.TransactionOperationProto, key_kinds: KeyKinds = always_string) -> TransactionOperation:
-        state = fields(proto)
-        undo = optional_text(state, "compensation_data")
-        return TransactionOperation(
-            text(state, "operation_id"),
-            reference_in(state, "target_actor", key_kinds),
-            text(state, "operation_type"),
-            load_json("operation_data", text(state, "operation_data")),
-            None if undo is None else load_json("compensation_data", undo),
-        )
+        try:
+            state = fields(proto)
+            undo = optional_text(state, "compensation_data")
+            return TransactionOperation(
+                text(state, "operation_id"),
+                reference_in(state, "target_actor", key_kinds),
+                text(state, "operation_type"),
+                load_json("operation_data", text(state, "operation_data")),
+                None if undo is None else load_json("compensation_data", undo),
+            )
+        except KeyError:
+            check_kind("proto", proto, wire.TransactionOperationProto)
+            raise
 
 
 class TransactionVoteConverter(Converter[TransactionVote, wire.TransactionVoteProto]):
@@ -119,8 +132,9 @@ class TransactionVoteConverter(Converter[TransactionVote, wire.TransactionVotePr
 
     @classmethod
     def to_proto(cls, value: TransactionVote) -> wire.TransactionVoteProto:
+        proto = super().to_proto(value)
         _check_vote(value)
-        return super().to_proto(value)
+        return proto
 
     @classmethod
     def from_proto(cls, proto: wire.TransactionVoteProto) -> TransactionVote:
@@ -145,11 +159,21 @@ class TransactionMessageConverter:
 
     @staticmethod
     def to_proto(value: TransactionMessage) -> wire.TransactionMessageProto:
-        return build(wire.TransactionMessageProto, **{value.kind: inside(value.kind, _write, value)})
+        try:
+            return build(wire.TransactionMessageProto, **{value.kind: inside(value.kind, _write, value)})
+        except AttributeError:
+            check_kind("value", value, "a TransactionMessage", "kind")
+            raise
 
     @staticmethod
     def from_proto(proto: wire.TransactionMessageProto, key_kinds: KeyKinds = always_string) -> TransactionMessage:
-        return one_of(fields(proto), "message_type", {kind.kind: partial(_read, kind, key_kinds) for kind in _MESSAGES})
+        try:
+            return one_of(
+                fields(proto), "message_type", {kind.kind: partial(_read, kind, key_kinds) for kind in _MESSAGES}
+            )
+        except KeyError:
+            check_kind("proto", proto, wire.TransactionMessageProto)
+            raise
 
 
 def _write(value: TransactionMessage) -> object:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
+from orbit_lite._kinds import check_kind, wrong_kind
 from orbit_lite.errors import ParseError
 from orbit_lite.model.identifiers import AddressableReference, TransactionId
 from orbit_lite.model.messages import Json
@@ -105,10 +106,14 @@ class Prepare:
 
     def __post_init__(self) -> None:
         if type(self.operations) is not tuple:
+            if not hasattr(self.operations, "__iter__"):
+                check_kind("operations", self.operations, "a list", "__getitem__")
             object.__setattr__(self, "operations", tuple(self.operations))
         timeout: object = self.timeout
         if isinstance(timeout, timedelta):
             object.__setattr__(self, "timeout", timeout.total_seconds())
+        elif not hasattr(timeout, "__float__"):
+            raise wrong_kind("timeout", timeout, "seconds or a timedelta")
         if not (math.isfinite(self.timeout) and 0 <= self.timeout < 2**53 / 1000):
             raise ParseError(f"timeout {self.timeout}: must be seconds, finite and not negative")
 

@@ -15,6 +15,7 @@ from typing import Self, TypeVar, cast
 import orbit_lite.telemetry.logs  # noqa: F401  # sets up the library's loggers
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
+from orbit_lite._kinds import check_kind, checked_items
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, LiteKind, NodeId, RaftCommand
@@ -58,8 +59,10 @@ class RaftConsensus:
         cluster_nodes: the founding nodes of a new cluster. Every founder must pass the same nodes. Pass a dict from
             node id to address if the transport needs addresses. On later starts, the members are read from the store
             instead.
+        config: the timings of elections, and the limits of the log. None takes the defaults.
         store: a SqliteLogStore, or a MemoryLogStore for tests. The caller closes the store.
         machines: the replicated state machines, by name.
+        cluster_id: the cluster's name. The node refuses peers and a store that have another name.
         join: True if this node is not a founder. It then waits until `add_node` on the leader adds it.
     """
 
@@ -80,14 +83,21 @@ class RaftConsensus:
             raise ConfigurationError(
                 "store=None: say SqliteLogStore.open(path), or MemoryLogStore() to lose everything with the process"
             )
+        check_kind("node_id", node_id, NodeId, "key")
+        check_kind("store", store, "a LogStore, such as SqliteLogStore.open(path)", "save", "store_id", "peers")
+        check_kind("machines", machines or {}, "a dict of state machines by name", "items")
+        for name, machine in (machines or {}).items():
+            check_kind(f"machines[{name!r}]", machine, "a StateMachine", "snapshot")
+        nodes = checked_items("cluster_nodes", cluster_nodes, NodeId, "key")
         self.node_id = node_id
         self.cluster_id = cluster_id
         self.config = config or RaftConfig()
+        check_kind("config", self.config, RaftConfig, "max_sessions")
         self.store = store
         #: Why the node does not take part yet; empty once it does.
         self.waits = ""
         self.metrics = RaftMetrics()
-        addresses = cluster_nodes if isinstance(cluster_nodes, Mapping) else dict.fromkeys(cluster_nodes, "")
+        addresses = cluster_nodes if isinstance(cluster_nodes, Mapping) else dict.fromkeys(nodes, "")
         self._founders = {node_id: "", **addresses} if addresses else {}
         self._is_joining = join
         self._machines = Machines(machines or {}, max_sessions=self.config.max_sessions)
@@ -115,6 +125,8 @@ class RaftConsensus:
         """
         if self._thread is not None:
             raise ConfigurationError(f"consensus of {self.node_id} starts once, make a new one")
+        if len(self._founders) > 1:  # a node alone never uses its transport
+            check_kind("transport", transport, "a RaftTransport", "send_vote_request", "send_append_entries")
         if isinstance(transport, BoundTransport):
             transport.bind(self)
         config = self.config

@@ -8,6 +8,7 @@ from typing import Any
 from grpclib.config import Configuration
 from grpclib.events import _DispatchChannelEvents, _DispatchServerEvents  # `listen` adds to these
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.errors import quote
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.method import Method
@@ -59,11 +60,12 @@ class Extensions:
         return theirs
 
 
-def settings_of(config: Configuration) -> dict[str, Any]:
-    """Convert grpclib's `Configuration` to keyword arguments for a TransportConfig or ServerConfig.
+def settings_of(config: Configuration, wanted: type) -> dict[str, Any]:
+    """Convert grpclib's `Configuration` to keyword arguments for `wanted`, TransportConfig or ServerConfig.
 
     Only the keep-alive settings carry over. Window sizes are ignored, since our windows adapt by themselves.
     """
+    check_kind("config", config, wanted, "_keepalive_time")
     if not isinstance(interval := config._keepalive_time, int | float):
         return {}
     timeout = max(config._keepalive_timeout, 0.1)

@@ -19,6 +19,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Hashable, Itera
 from types import MappingProxyType
 from typing import Any, Self
 
+from orbit_lite._kinds import check_kind, wrong_kind
 from orbit_lite.errors import OverloadedError, quote
 from orbit_lite.rpc import NotFound, ResourceExhausted, current_call
 from orbit_lite.services.streaming import ClosingService
@@ -85,7 +86,10 @@ class HealthState:
         Args:
             status: a `ServingStatus`, or a member of a generated enum with the same numbers.
         """
-        status = ServingStatus(status)
+        try:
+            status = ServingStatus(status)
+        except ValueError:
+            raise wrong_kind("status", status, "a ServingStatus") from None
         if self._is_draining and status is ServingStatus.SERVING:
             status = ServingStatus.NOT_SERVING
         if self._statuses.get(service) is status:
@@ -211,9 +215,11 @@ class OrbitHealthService(ClosingService, shared.HealthServiceBase):
 
     def __init__(self, state: HealthState | None = None) -> None:
         self.state = HealthState() if state is None else state
+        check_kind("state", self.state, HealthState, "get", "set", "subscribe")
 
     def set_serving_status(self, status: ServingStatus | int) -> Any:  # so that it also passes for `-> None`
         """Set the health status of the whole process at once. You may await the result, as in Orbit-RS."""
+        check_kind("state", self.state, HealthState, "set")  # a dict is enough for `check`
         self.state.set("", status)
         return _Done()
 
@@ -241,6 +247,7 @@ class GrpcHealthService(ClosingService, v1.HealthBase):
 
     def __init__(self, state: HealthState | None = None) -> None:
         self.state = HealthState() if state is None else state
+        check_kind("state", self.state, HealthState, "get", "set", "subscribe")
 
     async def check(self, health_check_request: v1.HealthCheckRequest) -> v1.HealthCheckResponse:
         """Return the health status of the requested service. Raises NotFound if that service was never given one."""

@@ -1,6 +1,7 @@
 """What generated stubs and base classes do beyond betterproto's."""
 
 import asyncio
+import re
 import threading
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -11,8 +12,9 @@ import pytest
 from grpclib.testing import ChannelFor
 
 from orbit_lite import BalancedChannel, Channel, ConnectionPool, Server
+from orbit_lite.codec import generated
 from orbit_lite.codec.well_known import Empty
-from orbit_lite.rpc import Deadline, Internal, current_call, in_thread, open_call
+from orbit_lite.rpc import Deadline, Internal, Unimplemented, current_call, in_thread, open_call
 from orbit_proto.grpc.health.v1 import HealthStub
 
 SCHEMA = Path(__file__).parents[1] / "annotated/programs/notes.proto"
@@ -151,3 +153,34 @@ async def test_a_thread_learns_that_its_caller_has_left(notes):
         assert not has_noticed.is_set()
         call.cancel()
         assert await asyncio.to_thread(has_noticed.wait, 60)
+
+
+async def test_a_method_that_is_not_overridden_gets_one_warning(notes, caplog):
+    class Misspelt(notes.NotesBase):
+        async def clear(self, empty):  # left out on purpose
+            return await super().clear(empty)
+
+    async with channel_to(Misspelt()) as channel:
+        stub = notes.NotesStub(channel)
+        for _ in range(2):
+            for call in stub.add(notes.Note()), stub.clear(), anext(stub.list()):
+                with pytest.raises(Unimplemented):
+                    await call
+    assert re.findall(r"Misspelt does not define `async def (\w+)`", caplog.text) == ["add", "list"]
+
+
+async def test_a_request_of_another_type_is_sent_with_one_warning(make, notes, service, caplog, monkeypatch):
+    monkeypatch.setattr(generated, "_warned", set())
+    copy = make(SCHEMA.read_text(encoding="utf-8"))
+    async with channel_to(service) as channel:
+        stub = notes.NotesStub(channel)
+        for same in copy.module("notes").Note("a"), copy.theirs("notes.Note")(text="a"), bytes(notes.Note("a")):
+            assert await stub.add(same) == notes.Count(1)
+        assert not caplog.messages
+        for _ in range(2):
+            assert await stub.clear(notes.Note()) == Empty()
+            assert [note.text async for note in stub.list(copy.theirs("notes.Count")())] == ["only"]
+    assert [message.partition(". ")[0] for message in caplog.messages] == [
+        "/notes.Notes/Clear takes google.protobuf.Empty, but the request is notes.Note",
+        "/notes.Notes/List takes google.protobuf.Empty, but the request is notes.Count",
+    ]

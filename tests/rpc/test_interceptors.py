@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 from grpclib.events import RecvMessage, listen
 
-from orbit_lite.rpc import Channel, ConnectionPool, Internal, NotFound, PermissionDenied, Server
+from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, Internal, NotFound, PermissionDenied, Server
 
 pytestmark = pytest.mark.quick
 
@@ -148,3 +149,29 @@ async def test_a_broken_request_fails_although_an_interceptor_has_caught_its_err
     served = await serve(echo, interceptors=[read_request])
     with pytest.raises(Internal, match="the request"):
         await served.channel.unary_unary("/test.Echo/Call", b"\xff", StringValue)
+
+
+@pytest.mark.parametrize("way", ["channel", "pool", "reserved", "balanced"])
+@pytest.mark.parametrize("is_intercepted", [False, True])
+async def test_only_the_token_of_a_call_replaces_that_of_its_channel(serve, way, is_intercepted):
+    seen = []
+    default = {"authorization": "default", "x-other": "default"}
+    own = {"authorization": "own", "x-other": "own"}
+
+    @asynccontextmanager
+    async def renew(call):
+        if "x-other" in call.metadata:
+            call.metadata = own
+        yield
+
+    served = await serve(echo, guard=lambda call: seen.append([call.metadata.getall(name) for name in default]))
+    address = served.server.addresses[0]
+    options = {"metadata": default, "interceptors": [renew] if is_intercepted else []}
+    async with ConnectionPool(**options) as pool, Channel(address, **options) as plain:
+        make = {"pool": pool.channel, "reserved": pool.reserve, "balanced": partial(BalancedChannel, pool=pool)}
+        channel = plain if way == "channel" else make[way](address)
+        given = {"x-other": "stale"} if is_intercepted and way != "reserved" else own
+        for metadata in [given, {"x-third": "1"}, None] * 2:
+            await channel.unary_unary("/test.Echo/Call", StringValue("a"), StringValue, metadata=metadata)
+    unchanged = [["default"], ["default"]]
+    assert seen == [[["own"], ["default", "own"]], unchanged, unchanged] * 2

@@ -7,6 +7,8 @@ from typing import Any, TypeVar, overload
 
 import betterproto
 
+from orbit_lite._kinds import check_kind
+from orbit_lite.codec.stub import _CHANNEL
 from orbit_lite.config import Duration
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.method import CardinalityLike
@@ -56,11 +58,9 @@ def open_call(
     """
     stub = getattr(method, "__self__", None)
     if not isinstance(stub, betterproto.ServiceStub):
-        raise TypeError(
-            "method: must be a method of an asynchronous stub from `orbit-lite generate`, "
-            f"as in open_call(stub.chat), not {type(method).__name__}"
-        )
+        raise TypeError("method: must be a method of a stub from `orbit-lite generate`, as in open_call(stub.chat)")
     channel: Any = stub.channel
+    check_kind("channel", channel, _CHANNEL, "request")
     call: ClientCall[Any, Any] = channel.request(
         *_signature_of(stub, method.__name__),
         timeout=stub.timeout if timeout is None else timeout,

@@ -18,6 +18,7 @@ from weakref import WeakSet, WeakValueDictionary
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
+from orbit_lite._kinds import check_kind, checked_items
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -78,8 +79,14 @@ class ConnectionPool:
     """Connections to many servers. Use it as `async with ConnectionPool() as pool`, or `close` it when done.
 
     Args:
+        config: the timeouts, the size limits, and the numbers of connections and retries. It names no server: pass
+            an address to `channel` or `get_connection`.
+        retry: which calls are retried, and the budget for retries.
+        pool: when connections are opened and closed, and how balanced channels pick an endpoint.
+        breaker: when a failing or overloaded endpoint gets no calls, or fewer.
         ssl: the TLS context for `https` and `grpcs` endpoints. None trusts the system's certificate authorities.
-        metadata: is sent with every call.
+        metadata: is sent with every call. A call's own `authorization` replaces the pool's.
+        interceptors: run around every call, except on channels from `reserve`. The first is the outermost.
         tracing: makes a span for each call.
         zone: the caller's zone, for balanced channels.
         proxy: as for `Channel`.
@@ -101,10 +108,14 @@ class ConnectionPool:
         proxy: str | bool | None = None,
     ) -> None:
         self.config = config or TransportConfig()
+        check_kind("config", self.config, TransportConfig, "request_timeout")
+        if retry:
+            check_kind("retry", retry, RetryConfig, "budget_tokens")
         self.policy = RetryPolicy(self.config, retry or RetryConfig())
         self.is_closed = False
         self.credentials = Credentials(ssl, metadata, proxy)
         self.pool_config = pool or PoolConfig()
+        check_kind("pool", self.pool_config, PoolConfig, "cleanup_interval")
         self.zone = zone
         #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
         self.groups: set[EndpointGroup] = set()
@@ -114,7 +125,8 @@ class ConnectionPool:
         #: Returns metadata for all calls to an endpoint. Its second argument is whether the endpoint is new here.
         self._metadata_for: Callable[[Endpoint, bool], Metadata] = lambda _, __: NOTHING
         self._breaker = breaker or BreakerConfig()
-        self._interceptors = tuple(interceptors)
+        check_kind("breaker", self._breaker, BreakerConfig, "latency_tolerance")
+        self._interceptors = checked_items("interceptors", interceptors, "a function", "__call__")
         self.tracing = tracing
         self._endpoints: dict[str, PoolEndpoint] = {}
         self._forgotten: WeakValueDictionary[str, PoolEndpoint] = WeakValueDictionary()  # channels may hold them
@@ -231,7 +243,11 @@ class ConnectionPool:
 
         The pool stores it under the address's canonical URL.
         """
-        known = self._endpoints.get(text) or self.hold(self.credentials.endpoint(text))
+        try:
+            known = self._endpoints.get(text) or self.hold(self.credentials.endpoint(text))
+        except TypeError:
+            check_kind("endpoint", text, str)
+            raise
         known.is_pinned = known.endpoint.name is None  # an address of a DNS name lives only while the name has it
         return known
 

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
 
+from orbit_lite._kinds import check_kind, checked_items
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
@@ -72,6 +73,8 @@ class Target:
         wait_for_ready: bool = False,
         tracing: CallTracing | None = None,
     ) -> None:
+        if tracing is not None:
+            check_kind("tracing", tracing, CallTracing, "wants")
         self.url = endpoint.url
         self.endpoint = endpoint
         self.tracing = tracing
@@ -80,7 +83,7 @@ class Target:
         self.max_reply_size = config.max_message_size
         self._max_result_size = LARGEST_MESSAGE
         self.packed: bool | str = check_compression(compression) is not None
-        self.interceptors = tuple(interceptors)
+        self.interceptors = checked_items("interceptors", interceptors, "a function", "__call__")
         self.wait_for_ready = wait_for_ready
         #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.
         self.make_call: Callable[..., Any] | None = None

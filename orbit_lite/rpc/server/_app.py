@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
+from orbit_lite._kinds import check_kind, checked_items
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.method import is_health
@@ -45,10 +46,13 @@ def server_arguments(app: ServerApp, **given: Any) -> list[Any]:
 
     Raises ConfigurationError if both have a value: to drop a guard silently would let everybody in.
     """
+    interceptors = checked_items("interceptors", app.interceptors, "a function", "__call__")
+    if app.guard is not None:
+        check_kind("guard", app.guard, "a function", "__call__")
     own = {
         "config": app.config,
         "guard": None if app.guard is None else _except_health(app.guard, None),
-        "interceptors": [_except_health(interceptor, nullcontext()) for interceptor in app.interceptors] or None,
+        "interceptors": [_except_health(interceptor, nullcontext()) for interceptor in interceptors] or None,
         "tracing": None if app.tracing is None else _TracingExceptHealth(app.tracing),
     }
     for name, value in own.items():

@@ -1,4 +1,4 @@
-"""What a server does about the `def` methods of its services."""
+"""What a server does about the `def` methods of its services, and about the methods that they lack."""
 
 from __future__ import annotations
 
@@ -6,8 +6,11 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
+
+import grpclib.const  # first, as in betterproto, or two importing threads can deadlock
+from grpclib.exceptions import GRPCError
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.server.call import ServerCall
@@ -39,10 +42,34 @@ async def _serve(method: Callable[[Any], Any], call: ServerCall[Any, Any]) -> No
         await call.send_message(await invocation)
 
 
-def advise(func: object, error: BaseException) -> None:
-    """Add a note about `in_thread` to a TypeError of a plain `def` handler, as awaiting its message raises."""
+def advise(func: Any, error: BaseException) -> None:
+    """Explain the errors of two slips in a service.
+
+    A plain `def` raises TypeError when its message is awaited: that gets a note about `in_thread`. A method that is not
+    overridden raises UNIMPLEMENTED: that gets a warning.
+    """
     if type(error) is TypeError and (method := _plain_def(func)) is not None:
         error.add_note(_ADVICE % method.__qualname__)
+    elif type(error) is GRPCError and error.status is grpclib.const.Status.UNIMPLEMENTED and _is_not_overridden(func):
+        cls: type = type(func.__self__)
+        _warn_once_of_missing(cls, func.__name__.removeprefix("__rpc_"))
+
+
+def _is_not_overridden(func: Any) -> bool:
+    """Return whether a generated `__rpc_greet` calls the `greet` of the same generated class."""
+    method = getattr(_method_behind(func), "__func__", None)
+    if method is None or not func.__name__.startswith("__rpc_"):
+        return False
+    name = func.__name__.removeprefix("__rpc_")
+    for cls in type(func.__self__).__mro__:
+        if vars(cls).get(name) is method and f"_{cls.__name__}__rpc_{name}" in vars(cls):
+            return True
+    return False
+
+
+@lru_cache(1024)
+def _warn_once_of_missing(cls: type, name: str) -> None:
+    log.warning("a call got UNIMPLEMENTED, because %s does not define `async def %s`", cls.__qualname__, name)
 
 
 def has_in_thread(handler: Any) -> bool:

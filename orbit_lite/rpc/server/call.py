@@ -344,8 +344,9 @@ class ServerCall(Generic[Q, R]):
         return decoded
 
     def _hand_over(self, *, to_handler: bool) -> None:
-        """Let the next interceptor or the handler read a single request, even if earlier code has read it."""
-        if not self.method.client_streaming:
+        """Let the next interceptor or the handler read a single request, even if an interceptor has read it."""
+        is_taken_by_guard = self._received and not self._keeps_request
+        if not self.method.client_streaming and not is_taken_by_guard:
             self._received = 0
             self._keeps_request = not to_handler
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from inspect import getattr_static, isfunction
 from typing import Any, Protocol, TypeAlias
 
 from grpclib.const import Handler
 
+from orbit_lite._kinds import checked_items, wrong_kind
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.fast import FAST
 from orbit_lite.rpc.method import Method
@@ -52,6 +54,16 @@ class Route:
     guards: tuple[Guard, ...] = ()
     shortcut: Shortcut | None = None
     served: ServedMethod | None = None  # set by the first call
+
+
+def checked_services(name: str, services: Iterable[Servable]) -> tuple[Servable, ...]:
+    """Return the services in the argument `name`. Raises TypeError for anything else, such as a service's class."""
+    expected = "an instance of a service"
+    checked = checked_items(name, services, expected, "__mapping__")
+    for position, service in enumerate(checked):
+        if isinstance(service, type) and isfunction(getattr_static(service, "__mapping__", None)):  # it needs a `self`
+            raise wrong_kind(f"{name}[{position}]", service, expected)
+    return checked
 
 
 def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | None) -> dict[str, Route]:

@@ -25,6 +25,7 @@ from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, cast
 
+from orbit_lite._kinds import check_kind, checked_items
 from orbit_lite._runtime.eager import may_start_now, start_now
 from orbit_lite._runtime.loop_hooks import when_left_to_parent
 from orbit_lite.background import create_task
@@ -53,7 +54,7 @@ from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import _log_late, status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
 from orbit_lite.rpc.server.queueing import QueueWatch
-from orbit_lite.rpc.server.routes import Guard, Route, Servable, routes_of
+from orbit_lite.rpc.server.routes import Guard, Route, Servable, checked_services, routes_of
 from orbit_lite.rpc.server.upkeep import Upkeep
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
@@ -151,13 +152,18 @@ class Server:
             config, guard, interceptors, tracing = server_arguments(
                 handlers, config=config, guard=guard, interceptors=interceptors, tracing=tracing
             )
-            handlers = handlers.services
+            handlers = checked_services("services", handlers.services)
         if config is not None and not isinstance(config, ServerConfig):
             from orbit_lite.rpc._extensions import settings_of  # noqa: PLC0415  # see `_extend`
 
-            config = ServerConfig(**settings_of(config))
+            config = ServerConfig(**settings_of(config, ServerConfig))
         self.config = config or ServerConfig()
-        self._interceptors = tuple(interceptors)
+        self._interceptors = checked_items("interceptors", interceptors, "a function", "__call__")
+        handlers = checked_services("handlers", handlers)
+        if guard is not None:
+            check_kind("guard", guard, "a function", "__call__")
+        if tracing is not None:
+            check_kind("tracing", tracing, CallTracing, "serves")
         self._http2 = dataclasses.replace(
             self.config.http2,
             max_concurrent_streams=self.config.max_concurrent_streams,
@@ -177,7 +183,6 @@ class Server:
             handlers = [*handlers, self._reporter]
         #: Takes out of a handler's error what its caller must not learn.
         self._conceal: Callable[[BaseException], None] = lambda _: None
-        handlers = list(handlers)
         self._task_lists = [handler.__tasks__ for handler in handlers if hasattr(handler, "__tasks__")]
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
         self._threads = ServerThreads(self.config, self._routes, self.queue)
@@ -282,6 +287,8 @@ class Server:
         """
         if self._closing:
             raise ConfigurationError("the server was closed; make a new one")
+        if host is not None:
+            check_kind("host", host, str, "__iter__")  # asyncio also takes several hosts
         if isinstance(host, str) and path is None and sock is None:
             host, port, path = split_address(host, port, has_tls=ssl is not None)
         make = self._make = self._make or self._maker()

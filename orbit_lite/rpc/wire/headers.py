@@ -304,16 +304,28 @@ class RequestHeads:
 
     Args:
         packed: the compression of the request messages, for the header grpc-encoding. True means gzip.
-        metadata: is sent with every request.
+        metadata: is sent with every request. A request's own `authorization` replaces the value here.
     """
 
-    __slots__ = ("_authority", "_extra", "_fixed", "_known", "_last", "_recent", "_scheme", "_user_agent", "packed")
+    __slots__ = (
+        "_authority",
+        "_extra",
+        "_fixed",
+        "_has_token",
+        "_known",
+        "_last",
+        "_recent",
+        "_scheme",
+        "_user_agent",
+        "packed",
+    )
 
     def __init__(
         self, scheme: str, authority: str, user_agent: str, *, packed: bool | str = False, metadata: Metadata = NOTHING
     ) -> None:
         self.packed = packed
         self._fixed = metadata.encode()
+        self._has_token = "authorization" in metadata
         if packed:
             self._fixed = ("grpc-encoding", GZIP if packed is True else packed), *self._fixed
         self._extra: Headers = ()
@@ -340,7 +352,10 @@ class RequestHeads:
             return head
         last_head, last_metadata, whole = self._last
         if head is not last_head or metadata is not last_metadata:
-            whole = head + metadata.encode()
+            whole = head
+            if self._has_token and "authorization" in metadata:  # a server would read the first of two values
+                whole = tuple(field for field in head if field[0] != "authorization")
+            whole += metadata.encode()
             self._last = head, metadata, whole
         return whole
 

@@ -204,8 +204,13 @@ def as_metadata(given: MetadataLike | Metadata | None) -> Metadata:
     """Convert `given` to a `Metadata` object. Raises MetadataError if a name or a value cannot be sent."""
     if given is None:
         return NOTHING
-    metadata = given if isinstance(given, Metadata) else Metadata(given)
-    metadata.encode()
+    try:
+        metadata = given if isinstance(given, Metadata) else Metadata(given)
+        metadata.encode()
+    except MetadataError:
+        raise
+    except (TypeError, ValueError) as error:
+        raise MetadataError("metadata: must be a dict, or a list of pairs of a name and a value") from error
     return metadata
 
 

@@ -15,6 +15,7 @@ import betterproto
 import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError
 
+from orbit_lite._kinds import wrong_kind
 from orbit_lite.codec import binary
 from orbit_lite.codec.plan import names_apart
 from orbit_lite.errors import SerializationError
@@ -72,6 +73,8 @@ def encoder(message_type: type | Coded) -> Callable[[object], bytes]:
         try:
             data: bytes = message.SerializeToString()  # type: ignore[attr-defined]  # a missing method is caught below
         except Exception as error:  # a foreign class may raise anything
+            if not hasattr(message_type, "SerializeToString"):
+                raise SerializationError(str(wrong_kind("request or reply", message, "a protobuf message"))) from None
             raise SerializationError(f"{message_type.__name__} cannot be written: {error}") from error
         return data
 

@@ -9,6 +9,7 @@ from contextlib import aclosing, closing
 from typing import Any
 
 from orbit_lite import _lazy
+from orbit_lite._kinds import check_kind
 from orbit_lite.converters import (
     AppendEntriesRequestConverter,
     AppendEntriesResponseConverter,
@@ -25,6 +26,7 @@ from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, Unimpl
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import split_address
 from orbit_lite.rpc.server._on_grpclib import for_both_servers
+from orbit_lite.rpc.server.routes import checked_services
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.services.callers import check_name, check_voter
 from orbit_lite.services.raft._streams import APPEND, SUBMIT, Reply, Sender, load_append, load_proposal
@@ -341,6 +343,8 @@ async def start_raft_server(
             `RaftAdminService`, it also takes the commands that change the cluster.
         ssl: as for `Server.start`. Give the transports a `pool` with TLS, too.
     """
+    check_kind("consensus", consensus, RaftConsensus, "node_id", "handle", "status")
+    check_kind("address", address, str)
     if "://" in address:
         address = str(Peer(*split_address(address, None, has_tls=ssl is not None)[:2]))
     host, colon, port = address.rpartition(":")
@@ -349,7 +353,7 @@ async def start_raft_server(
             raise ParseError(f"{address!r}: expected host:port")
     except (ValueError, ParseError) as error:
         raise ConfigurationError(f"address={address!r}: must be host:port") from error
-    services = list(services)
+    services = list(checked_services("services", services))
     if not any(isinstance(service, lite.RaftAdminBase) for service in services):
         services.append(_StatusService(consensus))
     server = Server(

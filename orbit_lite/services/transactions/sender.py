@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Self, TypeVar
 
+from orbit_lite._kinds import check_kind, checked_items, wrong_kind
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.converters import NodeIdConverter, TransactionMessageConverter, TransactionTargetConverter
 from orbit_lite.converters.keys import ReferenceTextConverter
@@ -125,8 +126,10 @@ class GrpcTransactionMessageSender:
     ) -> None:
         self.node_id = node_id
         self.config = config or TransportConfig()
+        check_kind("config", self.config, TransportConfig, "request_timeout")
         self._resolver = node_resolver
         self._pool = pool or ConnectionPool(toward_nodes(self.config), retry=retry)
+        check_kind("pool", self._pool, ConnectionPool, "call", "get_stats")
         self._owns_pool = pool is None
 
     async def send_message(
@@ -149,6 +152,9 @@ class GrpcTransactionMessageSender:
             NetworkError: the connection failed. `executed` says whether the message may have been handled.
             TimeoutError: no answer came in time. `executed` says whether the message may have been handled.
         """
+        if not hasattr(target, "addressable_type"):
+            raise wrong_kind("target", target, "an AddressableReference")
+        self._check_kinds(message)
         timeout = limit_of(timeout)
         limit = self.config.request_timeout if timeout is None else timeout
         with deadline_scope(Deadline.after(limit)):
@@ -176,6 +182,8 @@ class GrpcTransactionMessageSender:
         self, targets: Sequence[AddressableReference], message: TransactionMessage, *, timeout: Duration | None = None
     ) -> BroadcastResult:
         """Deliver to many actors, one request per node. Failures are in the result, and are not raised."""
+        targets = checked_items("targets", targets, AddressableReference, "addressable_type")
+        self._check_kinds(message)
         timeout = limit_of(timeout)
         limit = self.config.request_timeout if timeout is None else timeout
         deliveries: dict[AddressableReference, Delivery] = {}
@@ -190,6 +198,12 @@ class GrpcTransactionMessageSender:
         result = BroadcastResult(tuple(deliveries[target] for target in targets))
         log.info("broadcast of %s: %d of %d delivered", message.kind, len(result.delivered), len(targets))
         return result
+
+    def _check_kinds(self, message: object) -> None:
+        if not hasattr(message, "kind"):
+            raise wrong_kind("message", message, "a TransactionMessage")
+        if not hasattr(self._resolver, "resolve_node"):  # only now, since a sender that sends nothing needs no resolver
+            check_kind("node_resolver", self._resolver, "a NodeResolver", "resolve_addressable")
 
     async def _resolve(self, target: AddressableReference) -> Delivery:
         try:
