@@ -16,7 +16,8 @@ TURN = 1e-5
 
 
 @contextmanager
-def idle_time():
+def idle_time(speed=1):
+    """Use this clock during the block. With a `speed` of 20, a wait of a second really takes 50 ms."""
     real_clock, real_select = time.monotonic, selectors.DefaultSelector.select
     thread = threading.current_thread()
     now = real_clock()
@@ -27,9 +28,10 @@ def idle_time():
 
     def select(selector, timeout=None):
         nonlocal now
-        events = real_select(selector, timeout)
-        if threading.current_thread() is thread:
-            now += TURN if events or not timeout else timeout
+        if threading.current_thread() is not thread:
+            return real_select(selector, timeout)
+        events = real_select(selector, timeout and timeout / speed)
+        now += TURN if events or not timeout else timeout
         return events
 
     set_clock(clock)

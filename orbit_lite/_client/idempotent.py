@@ -14,7 +14,7 @@ from orbit_lite.rpc import RetryConfig
 from orbit_lite.rpc.client.balance.attempts import Hedges
 from orbit_lite.rpc.client.balance.hedging import hedge
 from orbit_lite.rpc.client.balance.rules import Hedging, ServiceConfig
-from orbit_lite.rpc.client.retry import RetryBudget
+from orbit_lite.rpc.client.retry import RetryBudget, throttling_of
 from orbit_lite.services.actors.peer import INVOKE
 
 __all__ = ["Idempotent"]
@@ -33,7 +33,7 @@ class Idempotent:
     def __init__(self, retry: RetryConfig, config: ServiceConfig | None) -> None:
         config = config or ServiceConfig()
         self._listed = retry.idempotent_methods
-        self._budget = RetryBudget(retry, config.throttling)
+        self._budget = RetryBudget(retry, config.throttling or throttling_of(retry))
         self._usual = config.of_method(INVOKE).hedging or Hedging.of(retry)
         hedged = {name: rules.hedging for name, rules in config.methods.items() if rules.hedging is not None}
         self._named = {name: rule for name, rule in hedged.items() if name.rpartition("/")[2] and name != INVOKE}

@@ -34,8 +34,8 @@ from orbit_lite.node.cluster.replicated import ReplicatedMembership
 from orbit_lite.node.cluster.storage import Memory, MemoryStorage, RaftStorage
 from orbit_lite.node.hosting import Hosting
 from orbit_lite.node.parts import Part, Parts
-from orbit_lite.services import GrpcTransactionMessageSender
 from orbit_lite.services._fallback import FallbackService
+from orbit_lite.services.transactions.sender import TwoPhaseSender
 
 __all__ = ["Wiring"]
 
@@ -95,9 +95,7 @@ class Wiring(Generic[_Hosting]):
             self.foundation.append(fallback.part(service))
         self.two_phase: TwoPhaseCommit | None = None
         if raft is not None and isinstance(records, HoldingJournal):
-            sender = sender or GrpcTransactionMessageSender(
-                node.node_id, directory, node.config.transport, pool=node.pool
-            )
+            sender = sender or TwoPhaseSender(node.node_id, directory, node.config.transport, pool=node.pool)
             driver = self.two_phase = connect_two_phase(
                 node.actors, records, directory, raft.consensus, raft.decisions, sender=sender, is_member=raft.is_member
             )

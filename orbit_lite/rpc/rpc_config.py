@@ -55,14 +55,17 @@ POLICIES = {
 }
 
 
-class DefaultInterval(float):
-    """A float that is the default of `keep_alive_interval`. Its type shows that the user has not set the value.
+class DefaultValue(float):
+    """A float that is the default of a setting. Its type shows that the user has not set the value.
 
-    A user who sets an interval is trusted to know that the server permits PINGs at that rate. With the default,
-    the client cannot assume that, so it sends fewer PINGs.
+    For example, a user who sets `keep_alive_interval` is trusted to know that the server permits PINGs at that rate.
+    With the default, the client cannot assume that, so it sends fewer PINGs.
     """
 
     __slots__ = ()
+
+
+DefaultInterval = DefaultValue  # its name in the pickles of earlier releases
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +83,7 @@ class TransportConfig(Config):
     """Time limit of a unary call, all attempts included, if the caller sets none. Actor calls use `invocation_timeout`
     instead, and Raft's requests have 10 s."""
 
-    keep_alive_interval: _OptionalSeconds = seconds(DefaultInterval(30.0), SHORTEST_KEEP_ALIVE, none="off")
+    keep_alive_interval: _OptionalSeconds = seconds(DefaultValue(30.0), SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection with open calls; None = never. At least 10 s. The server must
     permit an interval that you set (gRFC A8). If you set none, a channel or pool repeats a PING only after a reply or
     five minutes; nodes and their clients do not wait for that."""
@@ -130,7 +133,7 @@ def toward_nodes(config: TransportConfig) -> TransportConfig:
     user has set that interval explicitly, and less often otherwise. In the result, the interval has the same value,
     but counts as explicitly set.
     """
-    if isinstance(config.keep_alive_interval, DefaultInterval):
+    if isinstance(config.keep_alive_interval, DefaultValue):
         return replace(config, keep_alive_interval=float(config.keep_alive_interval))
     return config
 
@@ -145,19 +148,21 @@ class RetryConfig(Config):
     backoff_max: _Seconds = seconds(5.0, 0.0, 3600.0)
     """Upper bound of every delay."""
 
-    jitter: float = number(1.0, 0.0, 1.0)
-    """Random part of a delay: 1 = anywhere from 0 to the bound (full jitter), 0 = always the bound."""
+    jitter: float = number(DefaultValue(0.2), 0.0, 1.0)
+    """Random part of a delay: 1 = anywhere from 0 to the bound (full jitter), 0 = always the bound. For
+    actor calls it is 0.5, unless you set less."""
 
-    budget_tokens: float = number(10.0, 0.0, 1000.0)
+    budget_tokens: float = number(DefaultValue(0.0), 0.0, 1000.0)
     """The size of each endpoint's retry budget. A failure costs one token, and calls are retried only while more than
-    half of the tokens are left. 0 turns the budget off."""
+    half of the tokens are left. 0 turns the budget off. If you set only `budget_ratio`, the size is 10. The hedged
+    calls of an `OrbitClient`, and a node's two-phase commit, have 10 tokens unless you set a size."""
 
-    budget_ratio: float = number(0.1, 0.0, 1.0)
+    budget_ratio: float = number(DefaultValue(0.1), 0.0, 1.0)
     """Tokens that each success returns: 0.1 allows one retry per ten calls in the long run."""
 
     idempotent_methods: _Names = names()
-    """Methods that are retried even if they may have run already: `/package.Service/Method`, or `/Type/method` of an
-    actor."""
+    """Methods that are retried even if they may have run already: `/package.Service/Method`, `/package.Service/*` for
+    a whole gRPC service, or `/Type/method` of an actor."""
 
     hedging_delay: _OptionalSeconds = seconds(None, 0.0, 3600.0, none="off")
     """Time without a reply after which a balanced channel or a client sends an idempotent unary call to a second
@@ -167,6 +172,13 @@ class RetryConfig(Config):
         frozenset({Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.RESOURCE_EXHAUSTED})
     )
     """Statuses after which a retry may help; all others end the call."""
+
+    def _is_idempotent(self, path: str) -> bool:
+        """Return whether `idempotent_methods` names a gRPC method, or its whole service."""
+        methods = self.idempotent_methods
+        if not methods:
+            return False
+        return path in methods or path.rpartition("/")[0] + "/*" in methods
 
     def _check_together(self) -> None:
         for method in self.idempotent_methods:

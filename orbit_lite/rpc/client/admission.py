@@ -15,13 +15,15 @@ import random
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextvars import Context
+from functools import partial
 from math import inf
 from time import monotonic
 
 from orbit_lite._runtime.loop_hooks import cancel_before_close
-from orbit_lite.errors import BreakerOpen, LoadShed, OrbitError, OverloadedError
+from orbit_lite.errors import BreakerOpen, ConnectionLost, LoadShed, OrbitError, OverloadedError
+from orbit_lite.rpc.client._calls.faults import PendingFault
 from orbit_lite.rpc.client.assignment import MAX_WAITING
-from orbit_lite.rpc.client.breaker import Breaker, is_fault
+from orbit_lite.rpc.client.breaker import Breaker, BreakerState, is_fault
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
 from orbit_lite.rpc.rpc_config import BreakerConfig
 from orbit_lite.rpc.wire.overload import was_shed
@@ -72,16 +74,17 @@ class Admission:
         self.limit.in_flight += is_unary
         return True
 
-    async def admit(self, deadline: float, *, is_unary: bool) -> None:
+    async def admit(self, deadline: float, *, is_unary: bool, path: str = "") -> None:
         """Wait until a call may begin. Raises BreakerOpen, LoadShed and OverloadedError.
 
         The caller must call `release` at the end of a unary call.
 
         Args:
             deadline: the call's deadline in monotonic seconds, or inf.
+            path: the call's method.
         """
         now = monotonic()
-        if not self.breaker.admit(now):
+        if not self.breaker.admit(now) and not self.breaker.spares(path):
             self._refused["open"] += 1
             problem = f"the breaker is open for {self.breaker.probe_at - now:.1f} s more, after: {self._last_fault}"
             raise BreakerOpen(problem, peer=self._url)
@@ -161,27 +164,52 @@ class Admission:
             self.limit.succeeded(started, now)
         self.is_active = breaker.failures > 0 or self.limit.is_active
 
-    def failed(self, error: OrbitError, started: float, *, calls: int, was_answered: bool) -> None:
+    def failed(
+        self,
+        error: OrbitError,
+        started: float,
+        *,
+        calls: int,
+        was_answered: bool,
+        path: str = "",
+        pending: PendingFault | None = None,
+    ) -> None:
         """Update the circuit breaker and the concurrency limit after a call that was sent has failed.
 
         Args:
             started: when the call began, in monotonic seconds.
             calls: the number of calls in flight to the endpoint.
             was_answered: whether the endpoint itself sent the error.
+            path: the call's method.
+            pending: if the call may be retried, this keeps the failure from the breaker until that is decided.
         """
-        breaker = self.breaker
         if was_shed(error):
             self.limit.overloaded(started, monotonic(), calls)
             self.is_active = True
         if is_fault(error, self.config):
-            was_open, self._last_fault = breaker.is_open, str(error)
-            breaker.failed(started, monotonic(), random.random())
-            self.is_active = True
-            if breaker.is_open and not was_open:
-                extra = {"peer": self._url, "code": BreakerOpen.orb_code}
-                log.warning("a breaker opens after %d failures in a row: %s", breaker.failures, error, extra=extra)
+            report = partial(self._count_fault, error, started, path)
+            if pending is None:
+                report(is_final=True)
+                return
+            if self.breaker.state(monotonic()) is BreakerState.HALF_OPEN:  # a probe counts even if it is retried
+                report(is_final=False)
+            pending.keep_fault(report)
         elif was_answered:
             self.succeeded(started)
+
+    def _count_fault(self, error: OrbitError, started: float, path: str, *, is_final: bool) -> None:
+        breaker = self.breaker
+        was_open = breaker.is_open
+        breaker.failed(started, monotonic(), random.random())
+        if isinstance(error, ConnectionLost):
+            breaker.blame_endpoint()
+        else:
+            breaker.blame_methods([path] if is_final else [])
+        self._last_fault = str(error)
+        self.is_active = True
+        if breaker.is_open and not was_open:
+            extra = {"peer": self._url, "code": BreakerOpen.orb_code}
+            log.warning("a breaker opens after %d failures in a row: %s", breaker.failures, error, extra=extra)
 
     def samples(self) -> Iterator[Sample]:
         """Yield metrics: the numbers of refused calls, and the concurrency limit while one is in force."""

@@ -5,11 +5,15 @@
 
 An open breaker admits no call, a half-open one admits a probe now and then. A recovering one admits all calls, but asks
 balancers for a share that grows. The time open doubles until the endpoint has recovered fully.
+
+If the last failure was a status, the endpoint itself works. Its open breaker then *spares* each method of which no call
+has failed for good: balancers prefer other endpoints, but such calls are not refused.
 """
 
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable
 from math import inf
 
 from orbit_lite.backoff import Backoff
@@ -54,7 +58,17 @@ class Breaker:
     In its methods, `started` is the time at which a call began, and `draw` is a random number from 0 to 1.
     """
 
-    __slots__ = ("_config", "_failed_at", "_lapses_at", "_streak", "failures", "is_open", "probe_at", "recovered_at")
+    __slots__ = (
+        "_blamed",
+        "_config",
+        "_failed_at",
+        "_lapses_at",
+        "_streak",
+        "failures",
+        "is_open",
+        "probe_at",
+        "recovered_at",
+    )
 
     def __init__(self, config: BreakerConfig) -> None:
         self._config = config
@@ -68,6 +82,7 @@ class Breaker:
         self._failed_at = -inf
         self._lapses_at = inf  # finite while probes are out
         self._streak = 0  # openings without a full recovery between them
+        self._blamed: set[str] | None = None  # the methods to refuse while open; None = all
 
     def state(self, now: float) -> BreakerState:
         """Return the breaker's state at the time `now`."""
@@ -101,10 +116,24 @@ class Breaker:
             self._lapses_at = min(self._lapses_at, now + self._config.max_open_time)
         return True
 
+    def spares(self, path: str) -> bool:
+        """Return whether calls of a method may begin although `admit` refuses them."""
+        return self._blamed is not None and path not in self._blamed
+
+    def blame_endpoint(self) -> None:
+        """After a lost connection, spare no method."""
+        self._blamed = None
+
+    def blame_methods(self, paths: Iterable[str]) -> None:
+        """After a status, spare all methods but `paths` and the methods of the earlier failures in the row."""
+        self._blamed = self._blamed or set()
+        self._blamed.update(paths)
+
     def succeeded(self, started: float, now: float) -> None:
         """Record a successful call. That resets the count of failures in a row, and may close an open breaker."""
         if not self.is_open:
             self.failures = 0
+            self._blamed = None
         elif started >= self._failed_at and self._lapses_at < inf:
             self._close(now)
 
@@ -133,4 +162,5 @@ class Breaker:
 
     def _close(self, now: float) -> None:
         self.is_open, self.failures, self.probe_at, self._lapses_at = False, 0, -inf, inf
+        self._blamed = None
         self.recovered_at = now + self._config.recovery_time

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, C
 from contextlib import AsyncExitStack, suppress
 from functools import cached_property, lru_cache
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from orbit_lite import _compat
 from orbit_lite.background import create_task
@@ -38,7 +38,7 @@ from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 from orbit_lite.rpc.wire.serialization import encoder
 
 if TYPE_CHECKING:  # only pools and balancers retry
-    from orbit_lite.rpc.client._calls.attempts import Attempts
+    from orbit_lite.rpc.client._calls.attempts import AttemptChannel, Attempts
 
 __all__ = ["Caller", "ClientCall"]
 
@@ -576,6 +576,7 @@ class ClientCall(Generic[Q, R]):
                 await self._enter_interceptors()
             self._start_replay()
 
+        cast("AttemptChannel", failed.caller)._fault = attempts
         failed.report()
         failed.release()
         if reenters:
@@ -583,6 +584,9 @@ class ClientCall(Generic[Q, R]):
                 await self._exit_interceptors(failed.failure)
             except OrbitError as replacement:
                 failed.failure = replacement
+            except BaseException:
+                attempts.report_fault()
+                raise
         await attempts.run(begin, after=failed.failure, is_whole=False)
 
     def _replace_stream(self, caller: Caller, metadata: Metadata, deadline: Deadline | None) -> None:

@@ -11,6 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar, cast
@@ -32,7 +33,7 @@ from orbit_lite.rpc.client.retry import RetryPolicy
 from orbit_lite.rpc.context import Peer, call_deadline, deadline_scope
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
-from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig, DefaultValue, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import NOTHING, Metadata, MetadataLike
@@ -212,6 +213,7 @@ class ConnectionPool:
         method: str = "",
         timeout: Duration | None = None,
         idempotent: bool = False,
+        _has_failover: bool = False,
     ) -> T:
         """Run the function `attempt` with the endpoint's channel, and retry it if that is safe.
 
@@ -226,7 +228,10 @@ class ConnectionPool:
         timeout = limit_of(timeout)
         known = self._endpoint(endpoint)
         deadline = call_deadline(self.config.request_timeout if timeout is None else timeout, None)
-        attempts = PoolAttempts(known, known.retry_rules(method, idempotent=idempotent), deadline, is_unary=True)
+        rules = known.retry_rules(method, idempotent=idempotent)
+        if _has_failover:  # the caller tries another endpoint afterwards, which retries must not delay for long
+            rules = rules._replace(policy=self._eager_policy, budget=known.budget)
+        attempts = PoolAttempts(known, rules, deadline, is_unary=True)
 
         async def attempt_in_time(channel: PooledChannel) -> T:
             try:
@@ -237,6 +242,13 @@ class ConnectionPool:
                 raise
 
         return await attempts.run(attempt_in_time)
+
+    @cached_property
+    def _eager_policy(self) -> RetryPolicy:
+        """The pool's policy with full jitter, which halves the delays, unless the program has set `jitter`."""
+        if isinstance(self.policy.config.jitter, DefaultValue):
+            return RetryPolicy(self.config, replace(self.policy.config, jitter=1.0))
+        return self.policy
 
     def _endpoint(self, text: str) -> PoolEndpoint:
         """Return the `PoolEndpoint` for the address `text`, and create it if necessary.

@@ -12,6 +12,7 @@ import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from math import inf
 from time import monotonic
 from typing import NamedTuple
 
@@ -20,13 +21,14 @@ from orbit_lite._runtime.futures import settle
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
-from orbit_lite.rpc.client._calls.attempts import RetryRules
+from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES, RetryRules
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
 from orbit_lite.rpc.client.breaker import BreakerState
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
-from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
+from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, has_budget, throttling_of
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
@@ -144,7 +146,12 @@ class PoolEndpoint:
         #: When the last call ended or asked for a connection, in monotonic seconds.
         self.last_used = monotonic()
         self.policy = policy
-        self._budget = RetryBudget(policy.config)
+        #: The retry budget. Unless the program has asked for a budget, only callers with a failover spend it.
+        self.budget = RetryBudget(policy.config, throttling_of(policy.config))
+        self._usual_budget = self.budget if has_budget(policy.config) else RetryBudget(policy.config)
+        self.retry_log = LogLimit(LOGGED_RETRIES)
+        #: When the last dial that has failed began, in monotonic seconds.
+        self.failed_dial_began = -inf
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint)
         self.latency: float | None = None
         """Moving average in seconds; None before the first sample."""
@@ -224,7 +231,11 @@ class PoolEndpoint:
         except OverloadedError as error:
             raise error.at(peer=self.endpoint.url) from None
         if isinstance(verdict, Waiter):
-            return await self._wait(verdict)
+            try:
+                return await self._wait(verdict)
+            except ConnectError as error:
+                error._redial_wait = max(0.0, self.failed_dial_began - now)
+                raise
         self.carry_out()
         if isinstance(verdict, Postponed):
             problem = f"{self._last_failure}; next attempt in {verdict.delay:.1f} s"
@@ -298,8 +309,8 @@ class PoolEndpoint:
             if slot is not None:
                 old = slot.latency
                 slot.latency = latency if old is None else old + EMA_WEIGHT * (latency - old)
-            if not self._budget.is_full:
-                self._budget.succeeded()
+            if not self.budget.is_full:
+                self.budget.succeeded()
 
     def retry_rules(self, path: str, *, idempotent: bool = False) -> RetryRules:
         """Return how calls of a method are retried.
@@ -307,8 +318,8 @@ class PoolEndpoint:
         Args:
             idempotent: treat the method as idempotent even if the settings do not list it.
         """
-        is_idempotent = idempotent or path in self.policy.config.idempotent_methods
-        return RetryRules(path, self.policy, self._budget, is_idempotent)
+        is_idempotent = idempotent or self.policy.config._is_idempotent(path)
+        return RetryRules(path, self.policy, self._usual_budget, is_idempotent)
 
     # ------------------------------------------------------------ carrying out what was decided
 
@@ -340,6 +351,7 @@ class PoolEndpoint:
         if delay:
             await asyncio.sleep(delay)
         self._dials += 1
+        began = monotonic()
         loop = self.dialer.claim.loop
         try:
             connection = await self.dialer.dial(self._left)
@@ -347,12 +359,12 @@ class PoolEndpoint:
             # Only the first failure in a row is a warning.
             level = logging.DEBUG if self.assignment.redial.failures or self.is_optional else logging.WARNING
             log.log(level, "%s", error, extra={"peer": self.endpoint.url, "code": error.orb_code})
-            self._dial_has_failed(error.message, error)
+            self._dial_has_failed(error.message, error, began)
         except Exception as error:
             if loop is not None and loop.is_closed():  # the garbage collector ends this dial: no fault of the server
                 return
             log.exception("defect while dialling %s", self.endpoint.url, extra={"peer": self.endpoint.url})
-            self._dial_has_failed(f"cannot connect: {type(error).__name__}", error)
+            self._dial_has_failed(f"cannot connect: {type(error).__name__}", error, began)
         else:
             self._gone = ""
             slot = self.assignment.opened(connection, monotonic(), random.random())
@@ -366,7 +378,8 @@ class PoolEndpoint:
         for observer in self.observers:
             observer.connection_left()
 
-    def _dial_has_failed(self, problem: str, error: Exception) -> None:
+    def _dial_has_failed(self, problem: str, error: Exception, began: float) -> None:
+        self.failed_dial_began = began
         self._last_failure = problem
         self._dial_failures += 1
         for waiter in self.assignment.dial_failed(monotonic(), random.random()):

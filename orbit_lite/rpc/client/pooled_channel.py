@@ -12,8 +12,10 @@ from math import inf
 from typing import Any, TypeVar
 
 from orbit_lite.errors import Executed, OrbitError, Status
+from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._call_methods import CallMethods
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
+from orbit_lite.rpc.client._calls.faults import PendingFault
 from orbit_lite.rpc.client.assignment import Slot
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
@@ -47,11 +49,12 @@ class PooledChannel(CallMethods):
         avoid: a connection on which a call has failed. It is used only if there is no other.
     """
 
-    __slots__ = ("_endpoint", "_retry", "avoid", "is_committed", "last", "target")
+    __slots__ = ("_endpoint", "_fault", "_retry", "avoid", "is_committed", "last", "target")
 
     def __init__(self, endpoint: PoolEndpoint, *, retry: bool = False, avoid: Slot | None = None) -> None:
         self._endpoint = endpoint
         self._retry = retry
+        self._fault: PendingFault | None = None
         self.avoid = avoid
         self.last: Slot | None = None
         """The connection of the last call."""
@@ -88,7 +91,7 @@ class PooledChannel(CallMethods):
 
     def _new_call(self, method: Method, metadata: Metadata, deadline: Deadline | None) -> ClientCall[Any, Any]:
         attempts = None  # for speed, they are made only when they have something to decide
-        if self._retry and (not method.is_unary or method.path in self._endpoint.policy.config.idempotent_methods):
+        if self._retry and (not method.is_unary or self._endpoint.policy.config._is_idempotent(method.path)):
             attempts = self._attempts_of(method, deadline)
             deadline = attempts.attempt_deadline
         caller = self._caller_of(method, deadline)
@@ -104,7 +107,7 @@ class PooledChannel(CallMethods):
 
     def _caller_of(self, method: Method, deadline: Deadline | None) -> _PooledCaller:
         stats = self._endpoint.calls.method(method.path) if method.is_unary else None
-        return _PooledCaller(self, self._endpoint, inf if deadline is None else deadline.at, time.monotonic(), stats)
+        return _PooledCaller(self, method.path, inf if deadline is None else deadline.at, time.monotonic(), stats)
 
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
@@ -134,9 +137,10 @@ class PooledChannel(CallMethods):
         retry = partial(self._retry_after, attempts=attempts)
         return await reply_of(sender, unary, request, attempts.timeout or timeout, metadata, retry)
 
-    def _retry_after(
+    def _retry_after(  # noqa: PLR0917  # as `reply_of` calls it
         self,
-        error: OrbitError,
+        error: Exception,
+        sender: PooledChannel | _PooledCaller,
         unary: UnaryMethod[Any],
         request: object,
         at: float,
@@ -145,7 +149,12 @@ class PooledChannel(CallMethods):
         attempts: PoolAttempts | None = None,
     ) -> Coroutine[Any, Any, Any]:
         """Retry a unary call if it certainly did not run, or is idempotent. Otherwise raise its error."""
+        fault = sender._fault or PendingFault()
+        if not isinstance(error, OrbitError):  # an interceptor has raised it
+            fault.report_fault()
+            raise  # noqa: PLE0704  # `reply_of` is handling the error
         attempts = attempts or self._attempts_of(unary.method, Deadline(at))
+        fault.pass_fault(attempts)
         return attempts.run(partial(attempts.ask, unary, request, metadata), after=error)
 
     # ---------------------------------------------------------------- for `reply_of`
@@ -192,7 +201,9 @@ class PooledChannel(CallMethods):
             exchange: the request in flight, if the fast path has already sent it. Otherwise None.
             at: the call's deadline, in monotonic seconds.
         """
-        caller = _PooledCaller(self, self._endpoint, at, started, unary.stats)
+        caller = _PooledCaller(self, unary.path, at, started, unary.stats)
+        if self._retry:
+            caller._fault = PendingFault()  # for `_retry_after`
         caller.slot = None if exchange is None else exchange.ticket
         return caller
 
@@ -213,6 +224,10 @@ class PoolAttempts(Attempts[PooledChannel]):
 
     async def pick(self) -> PooledChannel:
         return PooledChannel(self._endpoint, avoid=None if self.channel is None else self.channel.last)
+
+    @property
+    def log_limit(self) -> LogLimit:
+        return self._endpoint.retry_log
 
     def succeeded(self) -> None:
         if not self.is_unary:  # the endpoint refills its budget for every unary call, with or without retries
@@ -238,6 +253,7 @@ class _PooledCaller:
     admitted the call.
 
     Args:
+        path: the method, as `/package.Service/Method`.
         at: the call's deadline in monotonic seconds, or inf.
         started: when the call began.
         stats: the method's statistics. None for a stream, whose duration says nothing about latency.
@@ -246,8 +262,10 @@ class _PooledCaller:
     __slots__ = (
         "_channel",
         "_endpoint",
+        "_fault",
         "_is_admitted",
         "_is_reserved",
+        "_path",
         "_sent",
         "_started",
         "_stats",
@@ -256,10 +274,10 @@ class _PooledCaller:
         "target",
     )
 
-    def __init__(
-        self, channel: PooledChannel, endpoint: PoolEndpoint, at: float, started: float, stats: MethodStats | None
-    ) -> None:
-        self._endpoint = endpoint
+    def __init__(self, channel: PooledChannel, path: str, at: float, started: float, stats: MethodStats | None) -> None:
+        self._endpoint = channel._endpoint
+        self._path = path
+        self._fault: PendingFault | None = None  # set by code that may retry this call
         self.target = channel.target
         self._channel = channel
         self.at = at
@@ -315,7 +333,8 @@ class _PooledCaller:
         if self._needs_admission(headers):
             endpoint.claim_loop()
             first = Deadline.min(deadline, current_deadline())
-            await endpoint.admission.admit(inf if first is None else first.at, is_unary=self._stats is not None)
+            expires = inf if first is None else first.at
+            await endpoint.admission.admit(expires, is_unary=self._stats is not None, path=self._path)
             self._is_admitted, self._sent = True, time.monotonic()
         slot = self.slot = self._channel.last = await endpoint.acquire(avoid, deadline)
         if self._needs_admission(headers):  # the overload has begun while the call waited for a connection
@@ -347,7 +366,10 @@ class _PooledCaller:
             self._channel.is_committed = stream.head is not None and not stream.is_head_only
             if self._is_admitted is not False:
                 calls = self._endpoint.assignment.open_calls + 1
-                admission.failed(error, self._sent, calls=calls, was_answered=stream.receive_ended)
+                pending = self._fault or self._channel._fault
+                admission.failed(
+                    error, self._sent, calls=calls, was_answered=stream.receive_ended, path=self._path, pending=pending
+                )
         elif status is Status.OK:
             admission.succeeded(self._sent, is_limited=is_limited)
         if is_limited:

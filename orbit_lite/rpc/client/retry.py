@@ -1,8 +1,9 @@
 """Decide whether to retry a failed call, and when (gRFC A6). Without I/O.
 
 *Whether* depends on `executed`: a call that certainly did not run may always be retried. One that may have run is
-retried only if running it twice does no harm. *When* is exponential backoff with full jitter, never past the deadline,
-which covers all attempts. A budget per endpoint keeps retries from multiplying the load on a failing server.
+retried only if running it twice does no harm. *When* is exponential backoff with jitter, never past the deadline,
+which covers all attempts. The wait for the next dial counts as backoff. An optional budget per endpoint keeps retries
+from multiplying the load on a failing server.
 
 A *failover* goes to another endpoint at once, and costs no token of the budget: when a server dies, all its calls fail
 together, and the others can take them. It follows a refusal, and a lost connection if the method may run twice.
@@ -12,14 +13,16 @@ together, and the others can take them. It follows a refusal, and a lost connect
 
 from __future__ import annotations
 
+import enum
 import re
 from dataclasses import dataclass, replace
+from math import inf
 from typing import NamedTuple
 
 from orbit_lite import _compat
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError, Status, TimeoutError
-from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
+from orbit_lite.errors import BreakerOpen, ConnectError, ConnectionLost, Executed, OrbitError, Status, TimeoutError
+from orbit_lite.rpc.rpc_config import DefaultValue, RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
 from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
 from orbit_lite.rpc.wire.overload import was_shed
@@ -29,6 +32,33 @@ __all__ = ["PUSHBACK_METADATA", "RetryBudget", "RetryPolicy", "pushback_of"]
 _MILLISECONDS = re.compile(r"[0-9]{1,9}")
 #: Seconds. Calls that are retried until their deadline must not spin.
 _SHORTEST = 0.01
+#: Seconds of backoff before which waits for dials end no call, however short its delays are. The default delays add up
+#: to this.
+_LEAST_BACKOFF = 0.7
+#: The size of a retry budget for which the program has set no `budget_tokens`.
+_TOKENS = 10.0
+
+
+class Withheld(enum.Enum):
+    """Why a call that has retries left is not retried. Each value is a note for the call's error."""
+
+    MAY_HAVE_RUN = (
+        "Not retried: the call may have run. If it is safe to run twice, list it in RetryConfig.idempotent_methods."
+    )
+    BUDGET = "Not retried: the retry budget is spent. RetryConfig.budget_tokens or retryThrottling sets its size."
+    DEADLINE = "Not retried: too little time is left. The call's timeout, or request_timeout, covers all attempts."
+    BACKOFF = "Not retried: the wait for the next dial has taken the time of all TransportConfig.retry_attempts."
+
+
+def throttling_of(config: RetryConfig) -> tuple[float, float]:
+    """Return the size and the ratio of a retry budget that is on unless the program has turned it off."""
+    tokens = _TOKENS if isinstance(config.budget_tokens, DefaultValue) else config.budget_tokens
+    return tokens, config.budget_ratio
+
+
+def has_budget(config: RetryConfig) -> bool:
+    """Return whether the program has set a field of the retry budget."""
+    return not isinstance(config.budget_tokens, DefaultValue) or not isinstance(config.budget_ratio, DefaultValue)
 
 
 class RetryBudget:
@@ -45,7 +75,9 @@ class RetryBudget:
     __slots__ = ("_most", "_ratio", "is_full", "tokens")
 
     def __init__(self, config: RetryConfig, throttling: tuple[float, float] | None = None) -> None:
-        self._most, self._ratio = throttling or (config.budget_tokens, config.budget_ratio)
+        if throttling is None:
+            throttling = throttling_of(config) if has_budget(config) else (0.0, 0.0)
+        self._most, self._ratio = throttling
         self.tokens = self._most
         self.is_full = True
 
@@ -62,7 +94,7 @@ class RetryBudget:
     def failed(self) -> None:
         """Take one token from the retry budget for a failed call. Do this before you ask `allows` about its retry."""
         self.tokens = max(0.0, self.tokens - 1.0)
-        self.is_full = False
+        self.is_full = self._most == 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +130,8 @@ class RetryPolicy:
             return None
         backoff = self.backoff
         first, longest = max(backoff.first, _SHORTEST), min(max(backoff.longest, _SHORTEST), FAILOVER.longest)
-        return replace(backoff, first=first, longest=longest, low=max(backoff.low, FAILOVER.low))
+        low = FAILOVER.low if isinstance(self.config.jitter, DefaultValue) else max(backoff.low, FAILOVER.low)
+        return replace(backoff, first=first, longest=longest, low=low)
 
     def may_repeat(self, error: OrbitError, *, idempotent: bool) -> bool:
         """Return whether a retry is harmless and may help. Attempt count, budget and deadline are not checked here."""
@@ -151,25 +184,47 @@ class RetryPolicy:
                 purpose of that limit is to leave time for a retry. So if such an attempt has timed out or could not
                 connect, the retry is allowed even if the budget is used up by now.
         """
+        verdict = self._decide(
+            error,
+            failures=failures,
+            remaining=inf if remaining is None else remaining,
+            idempotent=idempotent,
+            budget=budget,
+            draw=draw,
+            was_limited=was_limited,
+        )
+        return None if isinstance(verdict, Withheld) else verdict
+
+    def _decide(
+        self,
+        error: OrbitError,
+        *,
+        failures: int,
+        remaining: float,
+        idempotent: bool,
+        budget: RetryBudget,
+        draw: float,
+        was_limited: bool,
+    ) -> float | Withheld | None:
+        """Do what `delay` does, but return the reason if a retry is withheld."""
+        has_retries = failures <= self.transport.retry_attempts
         if not self.may_repeat(error, idempotent=idempotent):
-            return None
+            return Withheld.MAY_HAVE_RUN if has_retries and self.may_repeat(error, idempotent=True) else None
         if not was_shed(error):  # a server sheds many calls together, and the concurrency limit paces their retries
             budget.failed()
-        if failures > self.transport.retry_attempts:
-            return None
-        if isinstance(error, TimeoutError) and remaining is not None and remaining <= 0.0:
+        if not has_retries:
             return None
         # The budget allowed this retry when the attempt got its limit. Other calls may have spent the tokens since.
         # A short limit also causes a ConnectError, if the next dial begins after it.
         is_granted = was_limited and isinstance(error, TimeoutError | ConnectError)
         if not is_granted and not budget.allows:
-            return None
+            return Withheld.BUDGET
         wait = pushback_of(error)
         if wait is None:
             wait = self.backoff.after(failures, draw)
-        if wait < 0.0 or (remaining is not None and wait >= remaining):
+        if wait < 0.0:
             return None
-        return wait
+        return wait if wait < remaining else Withheld.DEADLINE
 
     @_compat.deprecated("use .backoff.after(failures, 1.0)")
     def bound(self, failures: int) -> float:
@@ -203,6 +258,7 @@ class Retries:
         self._idempotent = idempotent
         self._refusals = self._failures = self._backoffs = 0
         self._was_limited = False
+        self._waited = 0.0  # seconds of delays, and of waits for the next dial
 
     def attempt_limit(self, remaining: float) -> float | None:
         """Return the time limit in seconds for the next attempt of a unary call.
@@ -222,20 +278,35 @@ class Retries:
     ) -> float | None:
         """Return the seconds before the next attempt, or None if the call has failed for good.
 
+        If a setting withholds a retry, `error` gets a note that names the setting.
+
         Args:
             remaining: the seconds until the deadline.
             has_other: whether there is an endpoint that the call has not tried.
             is_committed: whether the server sent response headers before the error.
             draw: a random number from 0 to 1, for jitter.
         """
+        verdict = self._decide(error, remaining=remaining, has_other=has_other, is_committed=is_committed, draw=draw)
+        if not isinstance(verdict, Withheld):
+            return verdict
+        if verdict.value not in getattr(error, "__notes__", ()):  # `pool.call` may enclose another loop of retries
+            error.add_note(verdict.value)
+        return None
+
+    def _decide(
+        self, error: OrbitError, *, remaining: float, has_other: bool, is_committed: bool, draw: float
+    ) -> float | Withheld | None:
         policy, rule = self._policy, self._rule
-        if remaining <= 0.0:
-            return None
         retries = policy.transport.retry_attempts
+        if remaining <= 0.0:
+            has_retries = rule is None and self._failures < retries
+            return Withheld.DEADLINE if has_retries and policy.may_repeat(error, idempotent=self._idempotent) else None
         is_refusal = policy.may_repeat(error, idempotent=False) and pushback_of(error) is None
         if is_refusal and has_other and self._refusals < retries:
             self._refusals += 1
             return 0.0
+        if isinstance(error, BreakerOpen):
+            return None
         self._failures += 1
         may_run_twice = self._idempotent if rule is None else error.code in rule.codes and not is_committed
         # A server that stops ends all its calls with UNAVAILABLE. Only the first one is free: all servers may say it.
@@ -243,28 +314,48 @@ class Retries:
         if (isinstance(error, ConnectionLost) or has_stopped) and has_other and may_run_twice:
             return 0.0 if self._failures <= (retries if rule is None else rule.attempts - 1) else None
         if rule is None:
-            return policy.delay(
-                error,
-                failures=self._failures,
-                remaining=remaining,
-                idempotent=self._idempotent,
-                budget=self._budget,
-                draw=draw,
-                was_limited=self._was_limited,
-            )
-        wait = self._by_rule(rule, error, draw)
-        return wait if wait is not None and wait < remaining and not is_committed else None
+            return self._by_policy(error, remaining, draw)
+        verdict = self._by_rule(rule, error, remaining, draw)
+        return None if is_committed else verdict
 
-    def _by_rule(self, rule: Retry, error: OrbitError, draw: float) -> float | None:
-        """Return the seconds before the next attempt under a service config's retryPolicy, or None for no retry."""
+    def _by_policy(self, error: OrbitError, remaining: float, draw: float) -> float | Withheld | None:
+        """Decide on a retry by the settings."""
+        verdict = self._policy._decide(
+            error,
+            failures=self._failures,
+            remaining=remaining,
+            idempotent=self._idempotent,
+            budget=self._budget,
+            draw=draw,
+            was_limited=self._was_limited,
+        )
+        if verdict is None or isinstance(verdict, Withheld):
+            return verdict
+        self._waited += error._redial_wait
+        if error._redial_wait and self._waited >= self._whole_backoff():
+            return Withheld.BACKOFF
+        self._waited += verdict
+        return verdict
+
+    def _whole_backoff(self) -> float:
+        """Return the seconds that the delays of all retries may add up to."""
+        backoff = self._policy.backoff
+        delays = [backoff.after(number + 1, 1.0) for number in range(self._policy.transport.retry_attempts)]
+        return max(sum(delays), _LEAST_BACKOFF)
+
+    def _by_rule(self, rule: Retry, error: OrbitError, remaining: float, draw: float) -> float | Withheld | None:
+        """Decide on a retry by a service config's retryPolicy."""
         pushback, is_listed = pushback_of(error), error.code in rule.codes and not is_hopeless(error)
         is_forbidden = pushback is not None and pushback < 0.0
         if is_listed or is_forbidden:
             self._budget.failed()
-        if not is_listed or is_forbidden or self._failures >= rule.attempts or not self._budget.allows:
+        if not is_listed or is_forbidden or self._failures >= rule.attempts:
             return None
+        if not self._budget.allows:
+            return Withheld.BUDGET
         self._backoffs = self._backoffs + 1 if pushback is None else 0
-        return rule.backoff.after(self._backoffs, draw) if pushback is None else pushback
+        wait = rule.backoff.after(self._backoffs, draw) if pushback is None else pushback
+        return wait if wait < remaining else Withheld.DEADLINE
 
 
 def _is_unavailable(error: OrbitError, policy: RetryPolicy) -> bool:

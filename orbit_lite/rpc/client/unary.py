@@ -96,14 +96,14 @@ async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
     request: object,
     timeout: float,
     metadata: Metadata,
-    retry: Callable[[OrbitError, UnaryMethod[Any], object, float, Metadata], Awaitable[Any]] | None = None,
+    retry: Callable[[Exception, Any, UnaryMethod[Any], object, float, Metadata], Awaitable[Any]] | None = None,
 ) -> Any:
     """Make a unary call and return its reply. Raises the same errors as a ClientCall.
 
     Args:
         timeout: in seconds. The current deadline applies as well.
-        retry: continues the call if it fails. It gets the error, the method, the request, the deadline and the
-            metadata. This is cheaper than a second coroutine around each call.
+        retry: continues the call if it fails. It gets the error, the attempt's sender, the method, the request, the
+            deadline and the metadata. This is cheaper than a second coroutine around each call.
     """
     target, now = sender.target, monotonic()
     at, left = now + timeout, timeout
@@ -123,9 +123,8 @@ async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
             pass  # the ClientCall raises it again, with the details of the call
     try:
         if exchange is None:
-            call: ClientCall[Any, Any] = (target.make_call or ClientCall)(
-                sender.caller(None, unary, now, now + timeout), unary.method, metadata, Deadline(at)
-            )
+            sender = sender.caller(None, unary, now, now + timeout)
+            call: ClientCall[Any, Any] = (target.make_call or ClientCall)(sender, unary.method, metadata, Deadline(at))
             async with call:
                 if framed:  # the program may have changed `request` during the wait
                     await call._send_in_turn(framed, end=True)
@@ -144,7 +143,8 @@ async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
             raise
         data = exchange.collect() if exchange.reply is None else exchange.reply
         if data is None:
-            call = ClientCall(sender.caller(exchange, unary, now, now + timeout), unary.method, metadata, Deadline(at))
+            sender = sender.caller(exchange, unary, now, now + timeout)
+            call = ClientCall(sender, unary.method, metadata, Deadline(at))
             call.take_over(exchange.stream(), framed)
             del framed, exchange  # the call holds the request, and drops it when an answer arrives
             async with call:
@@ -156,9 +156,9 @@ async def reply_of(  # noqa: PLR0917  # keywords would slow down every call
             del framed, exchange, data  # otherwise the error's traceback would keep their messages alive
             forget_frames(error)
             raise undecodable(error).at(peer=target.url, method=unary.path) from error
-    except OrbitError as error:
+    except Exception as error:
         if retry is None:
             raise
-        return await retry(error, unary, request, at, metadata)
+        return await retry(error, sender, unary, request, at, metadata)
     sender.answered(exchange, OK, unary, now)
     return reply

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import logging
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Self, TypeVar
@@ -132,6 +132,11 @@ class GrpcTransactionMessageSender:
         check_kind("pool", self._pool, ConnectionPool, "call", "get_stats")
         self._owns_pool = pool is None
 
+    def _call(
+        self, endpoint: str, attempt: Callable[[PooledChannel], Awaitable[None]], timeout: float
+    ) -> Awaitable[None]:
+        return self._pool.call(endpoint, attempt, method=SEND, timeout=timeout, idempotent=True)
+
     async def send_message(
         self,
         target: AddressableReference,
@@ -176,7 +181,7 @@ class GrpcTransactionMessageSender:
                     raise _refusal(answer.error_message, endpoint, SEND)
                 log.debug("> %s to %s (%d ms)", message.kind, target, answer.processing_time_ms)
 
-            await self._pool.call(endpoint, attempt, method=SEND, timeout=limit, idempotent=True)
+            await self._call(endpoint, attempt, limit)
 
     async def broadcast_message(
         self, targets: Sequence[AddressableReference], message: TransactionMessage, *, timeout: Duration | None = None
@@ -264,6 +269,18 @@ class GrpcTransactionMessageSender:
 
     def __repr__(self) -> str:
         return f"<GrpcTransactionMessageSender {self.node_id}, {self._pool!r}>"
+
+
+class TwoPhaseSender(GrpcTransactionMessageSender):
+    """The sender of a node's two-phase commit, which itself repeats a message, perhaps to the actor's next node.
+
+    So this sender gives up early on a node that fails: its retries have a budget, and shorter delays.
+    """
+
+    def _call(
+        self, endpoint: str, attempt: Callable[[PooledChannel], Awaitable[None]], timeout: float
+    ) -> Awaitable[None]:
+        return self._pool.call(endpoint, attempt, method=SEND, timeout=timeout, idempotent=True, _has_failover=True)
 
 
 async def _in_time(answer: Awaitable[T], asked: object) -> T:

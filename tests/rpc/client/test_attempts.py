@@ -81,7 +81,9 @@ STUBS = {
 @asynccontextmanager
 async def channel_to(url, name, *, idempotent=True, interceptors=(), **transport):
     config = TransportConfig(**{"retry_backoff_initial": 0.001, **transport})
-    retry = RetryConfig(idempotent_methods=frozenset({PATH} if idempotent else ()), jitter=0.0, backoff_max=3600)
+    retry = RetryConfig(
+        idempotent_methods=frozenset({PATH} if idempotent else ()), jitter=0.0, backoff_max=3600, budget_tokens=10
+    )
     redial = PoolConfig(redial_initial=0.001)
     async with ConnectionPool(config, retry=retry, pool=redial, interceptors=interceptors) as pool:
         if name == "channel":

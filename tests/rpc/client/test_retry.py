@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import pickle
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError, OverloadedError, Status
-from orbit_lite.rpc.client.retry import PUSHBACK_METADATA, RetryBudget, RetryPolicy
+from orbit_lite.rpc.client.retry import PUSHBACK_METADATA, Retries, Retry, RetryBudget, RetryPolicy
 from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted, Unavailable, rpc_error
 from orbit_lite.rpc.wire.framing import frame_message
@@ -112,7 +115,7 @@ def test_delays_double_up_to_the_cap() -> None:
 @given(draw=st.floats(0, 1), failures=st.integers(1, 3), jitter=st.floats(0, 1))
 def test_a_delay_is_drawn_between_nothing_and_its_bound(draw: float, failures: int, jitter: float) -> None:
     bound = 0.1 * 2.0 ** (failures - 1)
-    full = decide(ConnectError("refused"), failures=failures, draw=draw)
+    full = decide(ConnectError("refused"), failures=failures, draw=draw, config=RetryConfig(jitter=1.0))
     assert full == pytest.approx(bound * draw)
     part = decide(ConnectError("refused"), failures=failures, draw=draw, config=RetryConfig(jitter=jitter))
     assert part is not None
@@ -180,13 +183,23 @@ def test_successes_give_the_budget_back_slowly_and_never_more_than_all_of_it() -
 
 
 def test_errors_that_are_never_retried_do_not_use_the_budget() -> None:
-    budget = RetryBudget(RetryConfig())
+    budget = RetryBudget(RetryConfig(budget_tokens=10.0))
     decide(ConnectionLost("gone", executed=Executed.MAYBE), budget=budget)
     decide(Internal("broken"), budget=budget, idempotent=True)
     assert budget.tokens == 10.0
     decide(ConnectError("refused"), budget=budget, failures=4)  # no attempts are left, but the server is in trouble
     decide(pushed("-1"), budget=budget)
     assert budget.tokens == 8.0
+
+
+@pytest.mark.parametrize(
+    ("settings", "retries"),
+    [({}, 20), ({"budget_tokens": 10}, 4), ({"budget_ratio": 0.1}, 4), ({"budget_tokens": 0, "budget_ratio": 0.1}, 20)],
+)
+def test_either_field_turns_the_budget_on(settings, retries):
+    config = replace(pickle.loads(pickle.dumps(RetryConfig(**settings))), backoff_max=1)  # noqa: S301
+    budget = RetryBudget(config)
+    assert sum(decide(ConnectError("refused"), budget=budget) is not None for _ in range(20)) == retries
 
 
 def test_without_a_budget_every_retry_is_made() -> None:
@@ -229,3 +242,27 @@ def test_only_what_a_limit_can_cause_is_retried_without_budget(error: OrbitError
     budget = RetryBudget(policy.config)
     delay = policy.delay(error, failures=1, remaining=9.0, idempotent=True, budget=budget, draw=1.0, was_limited=True)
     assert (delay is not None) is is_retried
+
+
+# ---------------------------------------------------------------- a retry that is withheld
+
+
+@pytest.mark.parametrize("rule", [None, Retry(4, Backoff(0.1), frozenset({Status.UNAVAILABLE}))])
+@pytest.mark.parametrize(("tokens", "remaining", "setting"), [(1, 30.0, "budget_tokens"), (0, 0.01, "request_timeout")])
+def test_a_withheld_retry_names_its_setting_once(rule, tokens, remaining, setting):
+    config = RetryConfig(budget_tokens=tokens)
+    retries = Retries(RetryPolicy(TransportConfig(), config), rule, RetryBudget(config), idempotent=True)
+    error = Unavailable("try again")
+    for _ in range(2):
+        assert retries.delay(error, remaining=remaining, has_other=False, is_committed=False, draw=1.0) is None
+    (note,) = error.__notes__
+    assert setting in note
+    assert str(error) == str(Unavailable("try again"))
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(Internal("a bug"), 3), (Unavailable("try again"), 0)])
+def test_an_error_that_no_declaration_would_save_gets_no_note(error, attempts):
+    policy = RetryPolicy(TransportConfig(retry_attempts=attempts), RetryConfig())
+    retries = Retries(policy, None, RetryBudget(policy.config), idempotent=False)
+    assert retries.delay(error, remaining=30.0, has_other=False, is_committed=False, draw=1.0) is None
+    assert not hasattr(error, "__notes__")

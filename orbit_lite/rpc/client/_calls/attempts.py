@@ -14,16 +14,28 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from math import inf
 from time import monotonic
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.client._calls.faults import PendingFault
 from orbit_lite.rpc.client.retry import Retries, Retry, RetryBudget, RetryPolicy
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.wire.metadata import ATTEMPTS_METADATA, Metadata
 
 log = logging.getLogger("orbit_lite.rpc")
 
-C = TypeVar("C")
+#: The most retries of one endpoint or balanced channel that are logged in ten seconds, except at the level DEBUG.
+LOGGED_RETRIES = 10
+
+
+class AttemptChannel(Protocol):
+    """The channel of one attempt. While it has a `_fault`, its calls leave their failures there."""
+
+    _fault: PendingFault | None
+
+
+C = TypeVar("C", bound=AttemptChannel)
 T = TypeVar("T")
 
 
@@ -43,7 +55,7 @@ class RetryRules(NamedTuple):
     rule: Retry | None = None
 
 
-class Attempts(ABC, Generic[C]):
+class Attempts(PendingFault, ABC, Generic[C]):
     """Runs the attempts of one call: picks a channel for each attempt, and retries after a failure.
 
     The type parameter `C` is the class of these channels.
@@ -70,6 +82,11 @@ class Attempts(ABC, Generic[C]):
     @abstractmethod
     async def pick(self) -> C:
         """Return the channel for the next attempt. Raises OrbitError if there is none."""
+
+    @property
+    @abstractmethod
+    def log_limit(self) -> LogLimit:
+        """The rate limit for the log lines about retries."""
 
     def has_other_endpoint(self) -> bool:
         """Return whether a retry could go to an endpoint that this call has not tried yet."""
@@ -113,6 +130,7 @@ class Attempts(ABC, Generic[C]):
                 try:
                     channel = await self.pick()
                     self.begin(channel)
+                    channel._fault = self if is_whole else None
                     result = await attempt(channel)
                 except OrbitError as error:
                     self.channel = channel
@@ -121,7 +139,12 @@ class Attempts(ABC, Generic[C]):
                     if is_whole and not self.rules.budget.is_full:
                         self.succeeded()
                     return result
+                finally:
+                    if channel is not None:
+                        channel._fault = None  # the function of `pool.call` may keep its channel
         finally:
+            if self._report is not None:
+                self.report_fault()
             del after  # breaks the cycle between the error's traceback and this frame
 
     def begin(self, channel: C) -> None:
@@ -177,9 +200,14 @@ class Attempts(ABC, Generic[C]):
         )
         self.complete(error)
         if delay is not None:
+            if has_other:
+                self.report_fault(is_final=False)
+            self.forget_fault()
             self.count_retry()
             is_routine = has_other or self.rules.rule is not None
             level = logging.INFO if is_routine else logging.WARNING
+            if not self.log_limit.allows(monotonic()):
+                level = logging.DEBUG
             log.log(level, "%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
         return delay
 

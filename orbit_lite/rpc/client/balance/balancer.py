@@ -79,6 +79,15 @@ class Balancer(Generic[B]):
             or self._nearest(lambda one: share_of(one) > 0, now)
         )
 
+    def pick_sparing(self, path: str, now: float, tried: Container[B]) -> B | None:
+        """If `pick` has found nothing, return a ready endpoint whose open breaker spares the method `path`, or None."""
+
+        def spares(backend: B) -> bool:
+            return backend.is_ready and backend.link.admission.breaker.spares(path)
+
+        untried = self._nearest(lambda backend: spares(backend) and backend not in tried, now)
+        return untried or self._nearest(spares, now)
+
     def _nearest(self, is_usable: Callable[[B], bool], now: float) -> B | None:
         for policy in self._in_use:
             if (backend := policy.pick(is_usable, now)) is not None:

@@ -130,7 +130,7 @@ class BalancedChannel:
     def _plan(self, path: str) -> Plan:
         config, own, budget = self._group.config, self._policy.config, self._budget
         rules = config.of_method(path)
-        is_idempotent = path in own.idempotent_methods or rules.hedging is not None
+        is_idempotent = own._is_idempotent(path) or rules.hedging is not None
         if rules.retry is None and rules.hedging is None and is_idempotent:
             rules = rules._replace(hedging=Hedging.of(own))
         if (rules.retry or rules.hedging) and config.throttling is None:

@@ -7,6 +7,7 @@ from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
 from orbit_lite.errors import ConnectError, OrbitError
+from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
 from orbit_lite.rpc.client.balance.attempts import Hedges
 from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -46,7 +47,9 @@ class Course(Attempts[PooledChannel]):
         group = self.plan.group
         member = group.pick_now(monotonic(), self.tried)
         if member is None or not member.is_ready:
-            member = await group.wait(member, self.deadline, self.tried, for_ready=self.plan.rules.wait_for_ready)
+            member = await group.wait(
+                member, self.deadline, self.tried, for_ready=self.plan.rules.wait_for_ready, path=self.rules.path
+            )
         return self.channel_to(member)
 
     def channel_to(self, member: Member) -> PooledChannel:
@@ -63,6 +66,10 @@ class Course(Attempts[PooledChannel]):
 
     def has_response_headers(self) -> bool:
         return self.channel is not None and self.channel.is_committed
+
+    @property
+    def log_limit(self) -> LogLimit:
+        return self.plan.group.retry_log
 
     def count_retry(self) -> None:
         self.plan.group.counts["retries"] += 1

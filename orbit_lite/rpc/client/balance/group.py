@@ -21,6 +21,8 @@ from typing import Any
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
+from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES
 from orbit_lite.rpc.client._outage import WaitingCalls
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
@@ -52,10 +54,12 @@ class _Call:
     Attributes:
         began: when the wait began, in monotonic seconds.
         member: the endpoint for whose dial the call waits, or None if it waits for any endpoint.
+        path: the call's method, if it is known.
     """
 
     began: float
     member: Member | None
+    path: str | None
 
 
 class EndpointGroup:
@@ -83,6 +87,7 @@ class EndpointGroup:
         self.members: dict[Endpoint, Member] = {}
         #: Ejections, retries and hedges, by the names of their metrics.
         self.counts = Counter(ejections=0, retries=0, hedges=0)
+        self.retry_log = LogLimit(LOGGED_RETRIES)
         self._pool = pool
         self._zone = zone or pool.zone
         self._sources = sources_of(target, pool.credentials)
@@ -146,7 +151,13 @@ class EndpointGroup:
             member.drop_remains()
 
     async def wait(
-        self, member: Member | None, deadline: float, tried: Container[Member] = (), *, for_ready: bool = False
+        self,
+        member: Member | None,
+        deadline: float,
+        tried: Container[Member] = (),
+        *,
+        for_ready: bool = False,
+        path: str | None = None,
     ) -> Member:
         """Wait until an endpoint is ready for a call, and return it. Raises ConnectError and DeadlineExceeded.
 
@@ -158,8 +169,9 @@ class EndpointGroup:
             member: the endpoint that `pick_now` has returned, or None.
             deadline: in monotonic seconds.
             for_ready: keep waiting even if all endpoints have failed.
+            path: the call's method, which an open breaker may spare.
         """
-        with self._waiting.joined_by(_Call(monotonic(), member)) as call:
+        with self._waiting.joined_by(_Call(monotonic(), member, path)) as call:
             if not for_ready:
                 self._failing_fast[call] = None
             try:
@@ -176,11 +188,15 @@ class EndpointGroup:
                 raise ConnectError("the channel is closed", peer=self.name, retryable=False)
             if not self.members:
                 self.refresh()
+            if member is None and call.path is not None:
+                sparing = self._balancer.pick_sparing(call.path, now, tried)
+                if sparing is not None:
+                    return sparing
             if member is None and not for_ready:
                 if (refusing := next((one for one in self.members.values() if one.is_ready), None)) is not None:
                     return refusing
                 if not self._is_pending(call.began):
-                    raise ConnectError(self.problems(), peer=self.name)
+                    raise self._connect_error(call)
             if now >= deadline:
                 raise DeadlineExceeded(f"the deadline passed: {self.problems()}", executed=Executed.NO, peer=self.name)
             until = deadline if member is None else min(deadline, member.awaited_until)
@@ -195,6 +211,13 @@ class EndpointGroup:
         if call.member is None and call is waiting.oldest and not is_probe:
             waiting.wake_all()
         return member
+
+    def _connect_error(self, call: _Call) -> ConnectError:
+        """Return the error of a call that has waited for the dials of all endpoints in vain."""
+        error = ConnectError(self.problems(), peer=self.name)
+        last_dial = max((member.pooled.failed_dial_began for member in self.members.values()), default=-inf)
+        error._redial_wait = max(0.0, last_dial - call.began)
+        return error
 
     def _is_pending(self, since: float) -> bool:
         """Return whether a call that waits for a ready endpoint has reason to keep waiting.
