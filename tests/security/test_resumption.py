@@ -2,12 +2,10 @@
 
 import ssl
 import time
-from contextlib import suppress
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 
-from orbit_lite.errors import ConnectError
 from orbit_lite.rpc import Cardinality, Channel, Server, current_call
 from orbit_lite.rpc.tls import FixedCredentials
 from orbit_lite.security import ClusterCredentials, CredentialFiles
@@ -50,7 +48,5 @@ async def test_calls_go_on_when_the_old_certificate_expires(authority, monkeypat
         context.load_cert_chain(new.certificate, new.key)
         later = time.time() + 2 * 86_400
         monkeypatch.setattr(time, "time", lambda: later)  # OpenSSL has its own clock, so its tickets stay valid
-        with suppress(ConnectError):
-            await ask(server, calling)
         assert await ask(server, calling) == (name, False)
         assert await ask(server, calling) == (name, True)
