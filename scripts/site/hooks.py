@@ -28,5 +28,9 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 def on_page_markdown(markdown: str, **_: object) -> str:
     """Show the names of files above their blocks, and let links out of docs/ lead to the pages made here."""
-    markdown = _FENCE.sub(lambda match: f"```{match[1]}" + f' title="{match[2]}"' * ("." in match[2]), markdown)
+    markdown = _FENCE.sub(lambda match: f"```{match[1]}" + f' title="{match[2]}"' * _is_title(match[2]), markdown)
     return markdown.replace("](../../CHANGELOG.md", "](../CHANGELOG.md")
+
+
+def _is_title(name: str) -> bool:
+    return "." in name or name == "output"

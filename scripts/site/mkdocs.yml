@@ -41,23 +41,42 @@ nav:
   - Home: README.md
   - gRPC:
       - Your first gRPC service: grpc/first-service.md
+      - The notes project: examples/notes/README.md
+      - Generate code: grpc/generate.md
+      - Messages: grpc/messages.md
+      - The four kinds of call: grpc/calls.md
+      - Errors: grpc/errors.md
+      - Metadata and tokens: grpc/metadata.md
+      - TLS: grpc/tls.md
+      - Timeouts and cancellation: grpc/timeouts.md
+      - Pools and retries: grpc/retries.md
+      - Long streams: grpc/streams.md
+      - Large messages and compression: grpc/large-messages.md
+      - Interceptors: grpc/interceptors.md
+      - Tests: grpc/tests.md
       - Run a service in production: grpc/production.md
-      - The network layer: grpc/network-layer.md
-      - gRPC calls: grpc/transport.md
-      - Protobuf messages: grpc/codec.md
-      - Programs written for grpcio: grpc/grpcio.md
+      - Embed a server: grpc/embed.md
       - Load balancing and overload: grpc/balancing.md
       - Behind a proxy: grpc/proxy.md
       - Browsers, curl and HTTP/1.1: grpc/web.md
-      - Work with Orbit-RS: grpc/orbit-rs.md
-      - Serve Orbit-RS's actor stream: grpc/connection-service.md
-      - Run three Raft nodes: grpc/three-raft-nodes.md
-      - Write a state machine: grpc/state-machines.md
-      - Operate Raft without a node: grpc/operate-raft.md
-      - Property-test your converters: grpc/test-converters.md
-      - The etcd client: grpc/etcd-client.md
       - PyPy and restricted hosts: grpc/hosts.md
+      - Extensions, options and text files: grpc/extensions.md
+      - Coming from grpclib or grpcio: grpc/migrate.md
+      - Programs written for grpcio: grpc/grpcio.md
       - Troubleshooting: grpc/troubleshooting.md
+  - Network layer and Raft:
+      - Orbit-RS's network layer: network/overview.md
+      - ConnectionService: network/connection-service.md
+      - HealthService: network/health.md
+      - The connection pool: network/pool.md
+      - Transaction messages: network/transactions.md
+      - Run three Raft nodes: network/three-raft-nodes.md
+      - Write a state machine: network/state-machines.md
+      - Back up and repair Raft: network/operate-raft.md
+      - Converters: network/converters.md
+      - Statistics, errors and shutdown: network/monitoring.md
+      - Property-test your converters: network/test-converters.md
+      - The etcd client: network/etcd-client.md
   - Applications:
       - Tutorial: app/tutorial.md
       - Actors: app/actors.md
@@ -70,6 +89,7 @@ nav:
       - Web applications: app/web-frameworks.md
       - Synchronous code: app/synchronous-code.md
       - Go and Java: app/go-and-java.md
+      - Work with Orbit-RS: app/orbit-rs.md
       - Idempotency keys: app/idempotency-keys.md
       - Live updates: app/live-updates.md
       - Testing: app/testing.md

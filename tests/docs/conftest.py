@@ -39,6 +39,7 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
 ROOT = Path(__file__).parents[2]
+NOTES = ROOT / "docs/examples/notes"
 PATIENCE = 120.0  # seconds without any output
 PAUSE = 0.2  # seconds before a question is repeated: each costs both sides a TLS handshake
 
@@ -56,6 +57,7 @@ _TOKEN = re.compile(r"ORB\d-[\w<>]+-[\w<>]+")
 _NODE_IS_AWAY = re.compile(r"WARNING orbit_lite\.(rpc: cannot connect|node\.client: ).*\n")
 #: Short names of certificate authorities and stores, numbers, and the Python.
 _VARIES = re.compile(r"\b[a-z2-7]{8}\b|\b[0-9a-f]{6}\b|\d[\d.,:]*|CPython|PyPy")
+_CALL_TESTS = "[test() for name, test in list(globals().items()) if name.startswith('test_')]"
 
 
 class Program:
@@ -107,6 +109,7 @@ class Reader:
         self.database = _DATABASE
         self._etcd: LocalEtcd | None = None
         self._runner: asyncio.Runner | None = None
+        self._has_only_the_wheel = False
         self._names: dict[str, Any] = {"__name__": "__main__"}
         patch.setenv("ORBIT_GRPC_PORT", self._real("50051"))
         self.ask("http://localhost:50051")
@@ -164,6 +167,20 @@ class Reader:
         """Run all further programs in one event loop, with the same names."""
         self._runner = asyncio.Runner()
 
+    def use_the_network_wheel(self) -> None:
+        """Run all further Python on the network wheel. The command `orbit-lite` keeps the full library."""
+        wheel = subprocess.check_output([sys.executable, ROOT / "scripts/network_wheel.py", "wheel"], text=True)
+        shutil.unpack_archive(wheel.strip(), "wheel", "zip")
+        self._patch.setenv("PYTHONPATH", str(self._folder / "wheel"))
+        self._has_only_the_wheel = True
+        self.run("the wheel", "python -c 'from orbit_lite import OrbitNode'", "…needs the full install…")
+
+    def copy_the_notes_project(self) -> None:
+        """Take the project's schema and service, and generate its classes."""
+        for name in ("notes.proto", "server.py"):
+            shutil.copy(NOTES / name, self._folder)
+        self.run("the notes project", "orbit-lite generate --unset none -o notes_proto notes.proto", None)
+
     def lose(self, name: str) -> None:
         """Kill a node (kill -9)."""
         command = next(command for command in self._running if f"--node-id {name}" in command)
@@ -199,6 +216,10 @@ class Reader:
         if self._runner is not None:
             self._runner.run(self._continue(compile(source, str(page), "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)))
             return
+        if self._has_only_the_wheel:
+            command = [sys.executable, "-W", "error", "-c", source + _CALL_TESTS]
+            print(subprocess.check_output(command, text=True), end="")
+            return
         program: Any = types.ModuleType("__main__")
         program.__file__ = str(page.absolute())  # shards import a script by it
         self._patch.setitem(sys.modules, "__main__", program)
@@ -216,6 +237,10 @@ class Reader:
         place = f"{place}: {command}"
         if command in self._running and shown is not None and shown.endswith("^C"):
             assert self._running.pop(command).stop() == 0, place
+            return
+        if command == "cp -R /path/to/orbit-lite/docs/examples/notes/. .":
+            for file in filter(Path.is_file, NOTES.iterdir()):
+                self.save(file.name, file.read_text(encoding="utf-8"))  # with free ports
             return
         real = self._real(command)
         words = shlex.split(real, comments=True)
@@ -320,6 +345,9 @@ def _pip(words: Sequence[str]) -> list[str]:
                 not is_ours
                 or set(filter(None, extras.split(","))) <= project["project"]["optional-dependencies"].keys()
             )
+    if "--target=googleapis" in words:  # the peers have brought that package
+        installed = Path(pytest.importorskip("google.api.annotations_pb2").__file__).parents[2]
+        return ["ln", "-s", str(installed), "googleapis"]
     folders = [word.removeprefix("--dest=") for word in words if word.startswith("--dest=")]
     return ["mkdir", "-p", *folders] if folders else ["true"]
 

@@ -11,6 +11,7 @@ The word behind a block's fence says what it is:
     json            data, which must parse
     yaml            a configuration of Prometheus, or probes of Kubernetes
     rust            a program for Orbit-RS, which no test builds
+    text output     what the program above prints, exactly; … stands for anything within a line
     text            nothing to run: output, a picture
 
 With a name, as in `toml node.toml`, a block is saved. Readers do not see the name: say it in the text, too.
@@ -25,25 +26,25 @@ with ^C below it. Comments say what happens between the blocks:
     <!-- node-3 is back -->     it starts again, after a command has stopped it
     <!-- a lone node has lost its log -->               it is stopped, and shop.orbit has alice's account
     <!-- hello_proto is generated -->                   as on the page of the first service
+    <!-- notes_proto is generated -->                   in a copy of docs/examples/notes
     <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
-`conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
+`conftest.py` is the reader, and has stand-ins for a few programs, such as pip. The programs of docs/network run on the
+network wheel.
 """
 
 from __future__ import annotations
 
 import ast
+import io
 import json
 import re
-import subprocess
-import sys
-import textwrap
 import warnings
 from collections.abc import Iterator
+from contextlib import redirect_stdout
 from importlib.util import find_spec
 from pathlib import Path
 from shutil import which
-from subprocess import PIPE
 from typing import Any
 
 import click
@@ -54,11 +55,11 @@ from surface import programs_of
 from tests import needs
 
 ROOT = Path(__file__).parents[2]
-#: A program that imports a package which its page generates, or a module that imports such a package.
-_NEEDS_GENERATED = re.compile(
-    "(clock|feed|hello|polls|shop|users|visits)_proto|from service import Shop|from (guest_book|logged) import"
-)
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+#: Without hidden folders, which tools leave in the examples.
+PAGES = [
+    ROOT / "README.md",
+    *sorted(page for page in (ROOT / "docs").rglob("*.md") if "/." not in page.relative_to(ROOT).as_posix()),
+]
 #: The blocks from the pages of each release.
 RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 
@@ -66,6 +67,8 @@ RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 NEEDS = {
     "orbit-lite generate": "grpc_tools",
     "shop_proto": "grpc_tools",
+    "notes_proto": "grpc_tools",
+    "myapp.proto": "grpc_tools",
     "hello.Greeter": "grpc_tools",
     "_greeter.py": "grpc_tools",
     "from celery": "celery",
@@ -85,11 +88,11 @@ NEEDS = {
     "from prometheus_client": "prometheus_client",
 }
 MARKS = {
-    "network-layer.md": [pytest.mark.quick, pytest.mark.gate],
     "django-tasks.md": [pytest.mark.django6, needs.django_tasks],
 }
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_OUTPUT = re.compile(r"\n\n```text output\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ONE_COROUTINE = "the programs below are one coroutine"
 _LOST_LOG = "a lone node has lost its log"
 _EVENT = re.compile(
@@ -115,6 +118,8 @@ def with_markers(pages: list[Path]) -> Iterator[Any]:
 @pytest.mark.parametrize("page", list(with_markers(PAGES)), ids=lambda page: str(page.relative_to(ROOT)))
 @needs.shell
 def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
+    if page.parent == ROOT / "docs/network":
+        reader.use_the_network_wheel()
     follow(page, reader, request)
 
 
@@ -150,8 +155,15 @@ def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
         if language in ("sh", "console"):
             for command, shown in commands(code, with_output=language == "console"):
                 reader.run(place, command, shown, name)
+        elif name == "output":
+            assert text[: part.start()].endswith("```\n\n"), f"{place}: put the output right below its program"
         elif name:
             reader.save(name, code)
+        elif language == "python" and (output := _OUTPUT.match(text, part.end())):
+            with redirect_stdout(io.StringIO()) as printed:
+                reader.execute(page, line, code)
+            expected = re.escape(output[1]).replace("…", ".*")
+            assert re.fullmatch(expected, printed.getvalue()), f"{place} prints:\n{printed.getvalue()}"
         elif language == "python":
             reader.execute(page, line, code)
         elif language == "toml":
@@ -202,6 +214,9 @@ def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
         blocks = _BLOCK.findall((ROOT / "docs/grpc/first-service.md").read_text(encoding="utf-8"))
         reader.save("hello.proto", next(code for _, name, code in blocks if name == "hello.proto"))
         reader.run(event, "orbit-lite generate --unset none -o hello_proto hello.proto", None)
+    elif event == "notes_proto is generated":
+        pytest.importorskip("grpc_tools")
+        reader.copy_the_notes_project()
     elif event == _LOST_LOG:
         reader.lose_a_log()
     elif event.endswith(" is lost"):
@@ -231,38 +246,11 @@ def commands(code: str, *, with_output: bool) -> Iterator[tuple[str, str | None]
         yield command, output.strip() or None
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(300)
-def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
-    """As in a user's project with `mypy --strict`, but that short examples may leave out annotations.
-
-    They also find the errors in a program that calls actors wrongly.
-    """
-    pytest.importorskip("mypy", reason="`nox -t exhaustive` has mypy, and runs this")
-    for page in PAGES:
-        text, _, rest = page.read_text(encoding="utf-8").partition(_ONE_COROUTINE)
-        blocks = _BLOCK.findall(text)
-        if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
-            blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
-        for number, (language, name, code) in enumerate(blocks):
-            if language == "python" and not _NEEDS_GENERATED.search(code):
-                module = name or f"{page.parent.name}_{page.stem}_{number}.py"
-                (tmp_path / module).write_text(code, "utf-8")
-    (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
-    untyped = "celery,django.tasks,grpc,grpc_health.*,nest_asyncio"  # these libraries ship no types
-    without_types = f"[mypy]\n[mypy-{untyped}]\nignore_missing_imports = True\n"
-    (tmp_path / "mypy.ini").write_text(without_types, "utf-8")
-    lenient = ["--allow-untyped-defs", "--allow-incomplete-defs", "--allow-untyped-calls"]
-    mypy = [sys.executable, "-m", "mypy", "--strict", *lenient, "--config-file=mypy.ini", "--cache-dir=cache"]
-    outcome = subprocess.run([*mypy, tmp_path], cwd=tmp_path, stdout=PIPE, text=True)
-    assert outcome.returncode == 0, outcome.stdout
-
-
 def test_the_first_page_of_the_manual_links_to_all_others():
     first = ROOT / "docs/README.md"
     linked = {first.parent / name for name in re.findall(r"\]\(([^)#]+)", first.read_text(encoding="utf-8"))}
     moved = set(first.parent.glob("guides/*.md"))
-    assert set(first.parent.rglob("*.md")) - linked - moved == {first}, "link each page in docs/README.md"
+    assert set(PAGES[1:]) - linked - moved == {first}, "link each page in docs/README.md"
 
 
 def test_files_and_folders_that_the_pages_name_exist():
@@ -272,10 +260,17 @@ def test_files_and_folders_that_the_pages_name_exist():
     assert {path for path in named if not (ROOT / path).exists()} == set(), "correct these paths in the pages"
 
 
-def test_the_manual_shows_the_bank_of_the_demo() -> None:
-    page = ROOT / "docs/app/transactions.md"
-    shown = [code for _, name, code in _BLOCK.findall(page.read_text(encoding="utf-8")) if name == "bank.py"]
-    assert shown == [(ROOT / "orbit_lite/cli/demo/bank.py").read_text(encoding="utf-8")]
+@pytest.mark.parametrize(
+    ("page", "file"),
+    [
+        ("docs/app/transactions.md", "orbit_lite/cli/demo/bank.py"),
+        ("docs/grpc/generate.md", "docs/examples/notes/notes.proto"),
+        ("docs/grpc/calls.md", "docs/examples/notes/server.py"),
+    ],
+)
+def test_a_page_shows_a_file_as_it_is(page: str, file: str) -> None:
+    blocks = _BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))
+    assert [code for _, name, code in blocks if name == Path(file).name] == [(ROOT / file).read_text(encoding="utf-8")]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -25,13 +25,17 @@ def programs_with_services():
     for page in PAGES:
         for language, file, code in _BLOCK.findall(page.read_text(encoding="utf-8")):
             service = SERVICE.search(code)
-            if language == "python" and service and file != "test_polls.py":  # that file shows a finding
+            if language == "python" and service and service[1] != "SlowNotes":  # that service hangs on purpose
                 yield pytest.param(page, code, id=f"{page.stem}-{file or service[1]}")
 
 
 def generate_imported_packages(reader, page, code):
     """Run the page's commands for the packages that a program imports."""
     text = page.read_text(encoding="utf-8")
+    if "<!-- notes_proto is generated -->" in text:
+        reader.copy_the_notes_project()
+    if "details_proto" in code:
+        reader.run(page.name, "pip install --target=googleapis googleapis-common-protos", None)
     if "<!-- hello_proto is generated -->" in text:
         text += (ROOT / "docs/grpc/first-service.md").read_text(encoding="utf-8")
     for language, file, content in _BLOCK.findall(text):
