@@ -70,14 +70,14 @@ def read_step_result(text: str, notes: str, form: Form | None, name: str, stamp:
     """
     value = parse_result(text)
     if not notes:
-        return value if form is None else form.load(value, name, stamp=stamp)
+        return value if form is None else form.load(value, name, stamp=stamp, is_for_work=True)
     groups = parse_strictly(notes)
     value = _with_floats(value, [path for note, paths in groups if note == _FLOAT for path in paths])
     if form is None:
         return value
     if form.plain is None:
         others = [[note, paths] for note, paths in groups if note != _FLOAT]
-        return form.load(attach(value, others, Run(RESULT)), name, stamp=stamp)
+        return form.load(attach(value, others, Run(RESULT)), name, stamp=stamp, is_for_work=True)
     try:
         return form.plain.check(value)
     except Misfit as error:

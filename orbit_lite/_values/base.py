@@ -43,11 +43,13 @@ class Gap(NamedTuple):
         cls: The name of the class.
         unknown: The fields that the JSON object has, and the class does not.
         missing: The fields that the JSON object lacks, and that were set to their defaults.
+        problem: For a protobuf message, the text that `Run.loss` returns.
     """
 
     cls: str
     unknown: tuple[str, ...]
     missing: tuple[str, ...]
+    problem: str = ""
 
 
 class Run:
@@ -76,6 +78,8 @@ class Run:
         is_read_back: The value was just written, and is loaded only to check that it comes back equal.
         is_new: The JSON comes from a caller and is about to be saved. It must fit the current class, not an earlier
             one.
+        is_for_work: A run or a scheduled call goes on with the value. So a saved message that may have lost the value
+            of a field is refused, where other readers only warn.
         keeps_notes: The value is the result of a workflow step. Like an argument, it keeps time zones and deques'
             `maxlen`.
         has_protobuf_json: The value's Structs are known to be protobuf's JSON, although it has no stamp. False if the
@@ -86,7 +90,7 @@ class Run:
     state: object = None
     upgraded: object = None
     as_saved: dict[int, tuple[object, str]] | None = None
-    is_checking = is_read_back = is_new = keeps_notes = False
+    is_checking = is_read_back = is_new = is_for_work = keeps_notes = False
     has_protobuf_json: bool | None = None
     doubts: tuple[str, ...] = ()
 
@@ -126,7 +130,9 @@ class Run:
         A rename is suspected if the same JSON object has a field that its class lacks, and lacks a field that its class
         has.
         """
-        for cls, unknown, missing in self.gaps:
+        for cls, unknown, missing, problem in self.gaps:
+            if problem:
+                return problem
             if unknown and missing:
                 lost, advice = quote(", ".join(unknown), 80), "add an upgrade, or keep the old field in the class"
                 return f"would lose `{lost}`, while `{', '.join(missing)}` of {cls} takes its default: {advice}"
@@ -204,7 +210,8 @@ class Trial(NamedTuple):
             raise copy(self.error) from self.error.__cause__  # callers add their places to it
         run.unknown |= self.run.unknown
         run.gaps += self.run.gaps
-        run.doubts += self.run.doubts
+        if self.run.doubts:  # each item of a long list may have the same doubt
+            run.doubts = tuple(dict.fromkeys(run.doubts + self.run.doubts))
         run.has_generated |= self.run.has_generated
         return self.made
 

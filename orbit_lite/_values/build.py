@@ -43,6 +43,7 @@ class Conversion:
         stamp: Returns the stamp to save beside a value. A stamp records which classes wrote the value.
         owners: The upgrade functions of each class in the annotation.
         is_exact: Whether the quick type check from `plain_of` is enough to validate a value.
+        has_messages: Whether the annotation has a protobuf message, at any depth.
     """
 
     dump: Callable[[Any, Run], Any]
@@ -51,6 +52,7 @@ class Conversion:
     stamp: Callable[[], str] = str
     owners: tuple[Owners, ...] = ()
     is_exact: bool = True
+    has_messages: bool = False
 
 
 def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "value") -> Conversion:
@@ -120,6 +122,7 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         except Exception:  # noqa: BLE001, S110  # it is raised again below, unless a change of the class explains it
             pass
         run.unknown, run.gaps = {}, []
+        run.doubts = ()
         try:
             return adapting()(value, run)
         except Misfit as error:
@@ -129,7 +132,7 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         finally:
             run.trials.clear()
 
-    return Conversion(converter.dump, load, builder.has_hooks, stamp, owners, builder.is_exact)
+    return Conversion(converter.dump, load, builder.has_hooks, stamp, owners, builder.is_exact, builder.has_messages)
 
 
 class Builder:
@@ -295,8 +298,8 @@ class Builder:
         self.has_messages = True
         self.owners.append(owners_of(cls))
 
-        def build_dataclass() -> tuple[Load, set[str]]:
-            load, words = _as_dataclass(cls)
+        def build_dataclass(message: type) -> tuple[Load, set[str]]:
+            load, words = _as_dataclass(message)
             return load, words - self.words.keys()  # a dataclass may have the name and the fields of a message
 
         return of_message(cls, build_dataclass, is_adapting=self.is_adapting)
@@ -360,6 +363,13 @@ class Builder:
 
 class _DataclassBuilder(Builder):
     """Builds converters that read messages as release 0.9.0 has saved them; see `messages.old_forms`."""
+
+    def _class(self, annotation: Any, cls: Any) -> Converter:
+        converter = super()._class(annotation, cls)
+        if not hasattr(cls, "try_value"):
+            return converter
+        load_number = of_scalar(int).load  # a protobuf enum also holds the numbers that have no name
+        return replace(converter, load=lambda value, run: cls.try_value(load_number(value, run)))
 
     def _message(self, cls: type) -> Converter:
         from orbit_lite._values.messages.old_forms import with_both_spellings  # noqa: PLC0415  # it loads betterproto

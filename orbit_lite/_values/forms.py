@@ -72,7 +72,14 @@ class Form:
         return written
 
     def load(
-        self, value: Json, name: str, *, is_argument: bool = False, stamp: str | None = None, is_new: bool = False
+        self,
+        value: Json,
+        name: str,
+        *,
+        is_argument: bool = False,
+        stamp: str | None = None,
+        is_new: bool = False,
+        is_for_work: bool = False,
     ) -> Any:
         """Convert JSON to a call's argument or result.
 
@@ -81,6 +88,7 @@ class Form:
                 the JSON is refused if the current class would misread it, as after a field was renamed.
             is_new: Whether the JSON has just come from a caller, and is about to be saved. Such JSON must fit the
                 current class. It is not adapted as if an earlier version of the class had written it.
+            is_for_work: Whether a run goes on with the value; see `Run`. This always holds for a saved argument.
 
         Raises:
             SerializationError: The JSON does not fit. The message begins with `name`.
@@ -90,8 +98,9 @@ class Form:
                 return self.plain.check(json_copy(value, name) if stamp else value)  # without its notes
             run = Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True)
             run.stamp, run.is_checking = None if stamp == INPUT else stamp, is_argument or stamp == INPUT
-            if is_new:
-                run.is_new = True
+            if stamp is not None:
+                run.is_new = is_new
+                run.is_for_work = is_for_work or is_argument
             made = self.conversion.load(value, run)
             if run.stamp is not None:
                 if problem := run.loss():

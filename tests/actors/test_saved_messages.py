@@ -104,15 +104,15 @@ def test_a_state_keeps_removed_fields_at_any_depth_also_in_replaced_messages():
     }
 
 
-@pytest.mark.parametrize("is_argument", [False, True])
-def test_a_removed_field_loads_from_storage_with_a_warning_but_not_from_a_caller(is_argument):
+def test_a_removed_field_loads_from_storage_with_a_warning_but_not_from_a_caller():
     form, doubts = form_of(Order), []
     token = on_doubt.set(doubts.append)
-    assert form.load(NEWER_ORDER, "it", is_argument=is_argument, stamp=form.stamp()) == ORDER
+    assert form.load(NEWER_ORDER, "it", stamp=form.stamp()) == ORDER
     on_doubt.reset(token)
-    assert "has fields that Order lacks (coupon)" in doubts[-1]
-    with pytest.raises(SerializationError, match="giftNote"):
-        form.load(NEWER_ORDER, "it", is_argument=is_argument)
+    assert "has the field `coupon`, which Order lacks" in doubts[-1]
+    for is_argument in (False, True):
+        with pytest.raises(SerializationError, match="giftNote"):
+            form.load(NEWER_ORDER, "it", is_argument=is_argument)
 
 
 def test_a_message_joins_and_leaves_a_union():

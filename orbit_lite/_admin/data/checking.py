@@ -154,7 +154,7 @@ class Check:
             on_doubt.reset(token)
         for signal in self._signals if self._runs else ():
             if signal.stamp != INPUT and not signal.name.startswith("\0") and signal.value.startswith(("{", "[{")):
-                self._check_by_stamp(f"signal {quote(signal.name)!r}", signal.value, signal.stamp)
+                self._check_by_stamp(f"signal {quote(signal.name)!r}", signal.value, signal.stamp, is_for_work=True)
         self._signals.clear()
         self._told.clear()
         self._runs.clear()
@@ -221,10 +221,12 @@ class Check:
         if text and failure_in(text) is None and (method := hosted.methods.get(name)) is not None:
             self._try(subject, lambda: method.read_result(parse_result(text), stamp), is_warning=is_warning)
 
-    def _check_value(self, subject: str, name: str, form: Form | None, text: str, stamp: str) -> None:
-        self._try(subject, lambda: form and form.load(parse_result(text), name, stamp=stamp))
+    def _check_value(
+        self, subject: str, name: str, form: Form | None, text: str, stamp: str, *, is_for_work: bool = False
+    ) -> None:
+        self._try(subject, lambda: form and form.load(parse_result(text), name, stamp=stamp, is_for_work=is_for_work))
 
-    def _check_by_stamp(self, subject: str, text: str, stamp: str) -> None:
+    def _check_by_stamp(self, subject: str, text: str, stamp: str, *, is_for_work: bool = False) -> None:
         """Check that a saved signal or transaction result can be read as the class that wrote it.
 
         No declaration gives the type of such a value: only the code that reads it names a type, when it runs. So the
@@ -235,7 +237,7 @@ class Check:
         for cls in own or chain(*self._classes.values()):
             if word_for("", cls.__name__) in stamp.split("-") and word_for("", "dict") not in stamp:
                 form = form_of(cls if text[0] == "{" else list[cls])  # type: ignore[valid-type]
-                self._check_value(subject, "its value", form, text, stamp)
+                self._check_value(subject, "its value", form, text, stamp, is_for_work=is_for_work)
                 return
         self._note(subject, "cannot be checked: its class is not known until it is read", is_warning=True)
 

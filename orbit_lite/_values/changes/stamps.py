@@ -28,6 +28,10 @@ from typing import Final
 BLANK: Final = "_"
 #: The stamp of a caller's JSON that never matched the class, so no change of the class is to blame.
 INPUT: Final = "_input"
+#: A stamp that only says that the value's messages are protobuf's JSON.
+PROTOBUF_JSON: Final = "json"
+#: The word for `Struct.fields`. It says that release 0.9.0 has saved the value's Structs as dataclasses.
+DATACLASS_STRUCT: Final = "xZbP"
 #: The default stamps for the arguments of a scheduled call. An argument that needs a stamp has it as a note.
 UNSTAMPED: Final = repeat(BLANK)
 #: The advice to the operator of a run that has a value which may or may not have had an upgrade.

@@ -16,15 +16,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
 from orbit_lite._values.base import Load, Run, Trial, placed
-from orbit_lite._values.changes.stamps import BLANK, word_for
+from orbit_lite._values.changes.stamps import BLANK, DATACLASS_STRUCT
 from orbit_lite._values.changes.unknown import UNKNOWN
-from orbit_lite._values.messages.protobuf_json import fields_by_name, is_well_known, load_exactly, load_message
+from orbit_lite._values.messages.changes import TwoReadings, adapted
+from orbit_lite._values.messages.oneofs import with_single_members
+from orbit_lite._values.messages.protobuf_json import load_message
+from orbit_lite._values.messages.renames import note_unknown, with_todays_names
+from orbit_lite._values.messages.schema import fields_by_name, is_well_known, load_exactly
 from orbit_lite._values.notes import parts_of
 from orbit_lite._values.plain import Misfit
 from orbit_lite.codec._json.messages import JsonError, origin_of
@@ -32,16 +36,8 @@ from orbit_lite.codec.binary import encode
 from orbit_lite.codec.plan import is_sent, plan_of, raw_state
 from orbit_lite.errors import ConfigurationError, quote
 
-#: The word that a dataclass's stamp has if the dataclass can hold a Struct or a Value.
-_STRUCT = word_for("Struct.fields", "Value")
-_ADVICE = "The value stays saved; see 'Repair a doubtful message' in the guide on upgrades"
-
 #: Builds the reader of a message class as a dataclass. Also returns the words that only its fields give to a stamp.
-BuildDataclass = Callable[[], tuple[Load, Set[str]]]
-
-
-class _TwoReadings(Misfit):
-    """Saved JSON has two meanings, and only an operator can choose."""
+BuildDataclass = Callable[[Any], tuple[Load, Set[str]]]
 
 
 class SavedForms:
@@ -49,15 +45,18 @@ class SavedForms:
 
     def __init__(self, cls: type, build_dataclass: BuildDataclass) -> None:
         self._cls = cls
-        self._load_protobuf = partial(load_message, cls)
         self._build_dataclass = build_dataclass
 
     @cached_property
     def _dataclass(self) -> tuple[Load, Set[str]]:
         try:
-            return self._build_dataclass()
+            return self._build_dataclass(self._cls)
         except ConfigurationError:  # so release 0.9.0 could not save the class as a dataclass
             return self._load_protobuf, frozenset()
+
+    def _load_protobuf(self, value: Any, run: Run) -> Any:
+        value = adapted(self._cls, value, run, lambda cls: self._build_dataclass(cls)[0])
+        return load_message(self._cls, value, run)
 
     def _load_dataclass(self, value: Any, run: Run) -> Any:
         message = self._dataclass[0](value, run)
@@ -69,11 +68,16 @@ class SavedForms:
         words = (run.stamp or BLANK).split("-")
         dataclass_words = self._dataclass[1]
         if not dataclass_words.isdisjoint(words):
-            if _STRUCT in words or BLANK in words:
+            if DATACLASS_STRUCT in words or BLANK in words:
                 return self._load_dataclass(value, run)
             # The word may also come from a dataclass that had the message's name.
             return _either(self._load_dataclass, self._load_protobuf, value, run)
-        if _STRUCT in dataclass_words and BLANK in words and not run.has_protobuf_json and _has_key_of_struct(value):
+        if (
+            DATACLASS_STRUCT in dataclass_words
+            and BLANK in words
+            and not run.has_protobuf_json
+            and _has_key_of_struct(value)
+        ):
             self._refuse_two_readings(value, run)
         with suppress(JsonError):
             return load_exactly(self._cls, value)
@@ -82,11 +86,11 @@ class SavedForms:
     def _refuse_two_readings(self, value: Any, run: Run) -> None:
         as_protobuf = _try(self._load_protobuf, value, run)
         as_dataclass = _try(self._load_dataclass, value, run)
-        if isinstance(as_dataclass.error, _TwoReadings):
+        if isinstance(as_dataclass.error, TwoReadings):
             raise as_dataclass.error
         if not (as_protobuf.error or as_dataclass.error) and encode(as_protobuf.made) != encode(as_dataclass.made):
             problem = "has a Struct with a key `fields`, or a Struct that release 0.9.0 saved, and no stamp says which"
-            raise _TwoReadings(f"{problem}. {_ADVICE}")
+            raise TwoReadings.because(problem)
 
 
 def _try(load: Load, value: Any, run: Run) -> Trial:
@@ -100,7 +104,7 @@ def _either(likely: Load, other: Load, value: Any, run: Run) -> Any:
     trials = []
     for load in (likely, other):
         trial = _try(load, value, run)
-        if trial.error is None or isinstance(trial.error, _TwoReadings):
+        if trial.error is None or isinstance(trial.error, TwoReadings):
             return trial.accept(run)
         trials.append(trial)
     return trials[0].accept(run)
@@ -115,18 +119,37 @@ def with_both_spellings(cls: Any, load_dataclass: Load) -> Load:
     """Wrap the reader of a message as a dataclass, so that it also takes the members that are protobuf's JSON."""
 
     def load(value: Any, run: Run) -> Any:
-        own, protobuf = _split(cls, value) if isinstance(value, dict) else ({}, {})
+        if not isinstance(value, dict):
+            return load_message(cls, value, run)
+        saved = value
+        if not is_well_known(cls):
+            saved = _with_python_names(cls, with_todays_names(cls, value))
+            value = with_single_members(cls, saved, run, is_dataclass=True)
+        own, protobuf = _split(cls, value)
         if not own:
             return load_message(cls, value, run)
         has_generated = run.has_generated
         message = load_dataclass(own, run)
         run.has_generated = has_generated  # a message's defaults are constant
-        raw_state(message).pop(UNKNOWN, None)  # `run` has them
+        unknown = raw_state(message).pop(UNKNOWN, None)  # `run` keeps them
+        if unknown:
+            run.gaps.pop()  # the reader of dataclasses does not know the reserved names
+            note_unknown(cls, unknown, saved, run, is_whole=True)
         if protobuf:
             _merge(message, load_message(cls, protobuf, run))
         return message
 
     return load
+
+
+def _with_python_names(cls: Any, value: dict[str, Any]) -> dict[str, Any]:
+    """Rename the members whose earlier name in Python is now only a `json_name`, as a name of one word is."""
+    names = {
+        field.json_name: field.name
+        for field in plan_of(cls).fields
+        if field.name not in value and field.json_name.islower() and field.json_name != field.proto_name
+    }
+    return {names.get(name, name): item for name, item in value.items()}
 
 
 def _split(cls: Any, value: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -150,7 +173,7 @@ def _has_saved_values(fields: Any) -> bool:
     ):
         return False
     if any(item.keys() > kinds for item in fields.values()):
-        raise _TwoReadings(f"is a Struct whose key `fields` release 0.9.0 has misread. {_ADVICE}")
+        raise TwoReadings.because("is a Struct whose key `fields` release 0.9.0 has misread")
     return True
 
 
@@ -176,4 +199,4 @@ def _merge(message: Any, earlier: Any) -> None:
 
 def _conflict(name: str, earlier: object, later: object) -> Misfit:
     values = f"{quote(repr(earlier), 110)}, which release 0.9.0 overlooked, and {quote(repr(later), 110)}"
-    return placed(_TwoReadings(f"has two values: {values}. {_ADVICE}"), f".{name}")
+    return placed(TwoReadings.because(f"has two values: {values}"), f".{name}")

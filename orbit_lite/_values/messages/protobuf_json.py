@@ -10,21 +10,21 @@ from __future__ import annotations
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
 from copy import deepcopy
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite._values.base import STATE, Gap, Run
+from orbit_lite._values.base import STATE, Run
 from orbit_lite._values.changes.unknown import keep, with_unknown
 from orbit_lite._values.fields import is_message
-from orbit_lite.codec._json.messages import WELL_KNOWN, JsonError, known_class, origin_of
-from orbit_lite.codec.plan import FieldPlan, Label, is_sent, json_name, plan_of, raw_state
+from orbit_lite._values.messages.renames import note_unknown
+from orbit_lite._values.messages.schema import class_in_any, fields_by_name, is_well_known, load_exactly, map_items
+from orbit_lite.codec._json.messages import JsonError, origin_of
+from orbit_lite.codec.plan import FieldPlan, Label, is_sent, plan_of, raw_state
 from orbit_lite.converters.protobuf import ProtobufCodec
-from orbit_lite.errors import quote
 
 _CODEC = ProtobufCodec()
-_WELL_KNOWN = frozenset(WELL_KNOWN.values())
 #: The members of the literal form, for each class that has such a form.
 _LITERAL = {pb.Any: {"typeUrl", "value"}, pb.FieldMask: {"paths"}}
 
@@ -40,11 +40,6 @@ def dump_message(message: Any, run: Run) -> Any:
     return visit(message, written, partial(_restore_unknown, run)) if run.unknown else written
 
 
-def load_exactly(cls: type, value: Any) -> Any:
-    """Return the message for JSON that has no unknown field and no literal part. Raises JsonError for other JSON."""
-    return _CODEC.from_json(cls, value)
-
-
 def load_message(cls: type, value: Any, run: Run) -> Any:
     """Return the message for JSON. Only saved JSON may have fields that the class lacks. Raises SerializationError."""
     try:
@@ -53,31 +48,6 @@ def load_message(cls: type, value: Any, run: Run) -> Any:
         message = load_exactly(cls, _readable(cls, value, run))
     visit(message, value, partial(_complete, run))
     return message
-
-
-def is_well_known(cls: Any) -> bool:
-    """Return whether a message class has a special form in JSON, as Struct and Any do."""
-    return origin_of(cls) in _WELL_KNOWN
-
-
-@lru_cache(1024)
-def fields_by_name(cls: Any) -> dict[str, FieldPlan]:
-    """Return a message's fields by each name that saved JSON may give them."""
-    fields = plan_of(cls).fields
-    names: dict[str, FieldPlan] = {}
-    for field in fields:
-        plain = field.name.removesuffix("_")
-        names |= dict.fromkeys((field.name, plain, json_name(plain)), field)
-    return names | {field.proto_name: field for field in fields} | {field.json_name: field for field in fields}
-
-
-def map_items(field: FieldPlan, value: Any, convert: Callable[[Any], Any]) -> Any:
-    """Convert each item in the JSON of a repeated field or a map, or else the field's only value."""
-    if field.label is Label.REPEATED:
-        return [convert(item) for item in value] if isinstance(value, list) else value
-    if field.label is Label.MAP:
-        return {key: convert(item) for key, item in value.items()} if isinstance(value, dict) else value
-    return convert(value)
 
 
 def _sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | None, Any]]:
@@ -123,11 +93,11 @@ def _readable(cls: Any, value: Any, run: Run) -> Any:
         return value
     fields = fields_by_name(cls)
     readable = {}
-    unknown = []
+    unknown = {}
     for name, item in value.items():
         field = fields.get(name)
         if field is None and run.is_earlier:
-            unknown.append(name)
+            unknown[name] = item
         elif field is None:
             readable[name] = item
         else:
@@ -137,22 +107,17 @@ def _readable(cls: Any, value: Any, run: Run) -> Any:
                 map_items(field, item, convert) if field.kind == "message" else item
             )
     if unknown:
-        run.gaps.append(Gap(cls.__name__, (*unknown,), ()))
-        # This JSON leaves out defaults, so it does not tell a removed field from a renamed field.
-        if run.use is not STATE and len(readable) < len(plan_of(cls).fields):
-            names = quote(", ".join(unknown), 80)
-            run.doubts += (f"has fields that {cls.__name__} lacks ({names}): a renamed field needs its old json_name",)
+        note_unknown(cls, unknown, value, run, is_whole=False)
     return readable
 
 
 def _readable_any(value: dict[str, Any], run: Run) -> dict[str, Any]:
-    content = dict(value)
-    url = content.pop("@type", None)
-    try:
-        cls = known_class(str(url).rpartition("/")[2])
-    except KeyError:
+    cls = class_in_any(value)
+    if cls is None:
         return value  # the codec says what is wrong
-    return value if is_well_known(cls) else {"@type": url, **_readable(cls, content, run)}
+    content = dict(value)
+    url = content.pop("@type")
+    return {"@type": url, **_readable(cls, content, run)}
 
 
 def _complete(run: Run, message: Any, value: Any) -> Any:

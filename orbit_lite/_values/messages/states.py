@@ -12,7 +12,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from orbit_lite._values.base import RESULT, Run
-from orbit_lite._values.messages.protobuf_json import fields_by_name, load_message, visit
+from orbit_lite._values.messages.oneofs import has_oneofs, with_first_members
+from orbit_lite._values.messages.protobuf_json import load_message, visit
+from orbit_lite._values.messages.schema import fields_by_name
 from orbit_lite._values.messages.upgrades import decoded_fields, restore_unknown
 from orbit_lite._values.record import Upgrade, upgraded
 from orbit_lite.codec.binary import decode, encode
@@ -52,7 +54,10 @@ class MessageStates:
     def decode(self, record: bytes, upgrades: Sequence[Upgrade]) -> Any:
         """Return the message in a record of `encode`, after these upgrades. Raises Misfit or SerializationError."""
         count = _COUNT.match(record)
-        message = decode(self.cls, record if count is None else record[count.end() :])
+        data = record if count is None else record[count.end() :]
+        message = decode(self.cls, data)
+        if has_oneofs(self.cls) and len(encode(message)) != len(data):  # the decoder has dropped something
+            message = decode(self.cls, with_first_members(self.cls, data))
         if not upgrades:
             return message
         before = decoded_fields(message)

@@ -9,17 +9,28 @@ from typing import Any
 from betterproto.casing import safe_snake_case
 
 from orbit_lite._values.base import STATE, Run
-from orbit_lite._values.messages.protobuf_json import dump_message, fields_by_name, is_well_known, map_items, visit
+from orbit_lite._values.messages.protobuf_json import dump_message, visit
+from orbit_lite._values.messages.renames import renamed_field, with_todays_names
+from orbit_lite._values.messages.schema import fields_by_name, is_well_known, map_items
 from orbit_lite.codec.plan import FieldPlan, Label, raw_state
 from orbit_lite.codec.scalars import SCALARS
 
 
 class Fields(dict[str, Any]):
-    """The saved fields of a message by their Python names. A field that protobuf has left out reads as its default."""
+    """The saved fields of a message by their Python names. A field that protobuf has left out reads as its default.
+
+    A field that has kept its `json_name` can also be read by the name that release 0.9.0 has saved.
+    """
 
     cls: type
 
+    def _todays(self, name: str) -> str:
+        field = None if super().__contains__(name) else renamed_field(self.cls, name)
+        return name if field is None else field.name
+
     def __missing__(self, name: str) -> Any:
+        if self._todays(name) != name:
+            return self[self._todays(name)]
         field = fields_by_name(self.cls)[name]
         if field.label in (Label.REPEATED, Label.MAP):
             return self.setdefault(name, [] if field.label is Label.REPEATED else {})
@@ -29,8 +40,11 @@ class Fields(dict[str, Any]):
             return None
         return "" if field.kind == "bytes" else SCALARS[field.kind].default
 
+    def get(self, name: str, /, *default: Any) -> Any:
+        return super().get(self._todays(name), *default)
+
     def pop(self, name: str, /, *default: Any) -> Any:
-        return super().pop(name, *(default or [self[name]]))
+        return super().pop(self._todays(name), *(default or [self[name]]))
 
     def __delitem__(self, name: str) -> None:
         super().pop(name, None)
@@ -108,7 +122,7 @@ def fields_for_upgrades(cls: Any, value: Any, kind: type[Fields] = Fields) -> An
         return value
     fields = kind()
     fields.cls = cls
-    for saved_name, item in value.items():
+    for saved_name, item in with_todays_names(cls, value).items():
         field = fields_by_name(cls).get(saved_name)
         name = safe_snake_case(saved_name) if field is None else field.name
         if saved_name == cls.__name__ or dict.get(fields, name):  # a union's tag, or a field that has two values

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from inspect import Parameter
 from typing import Any
 
 from orbit_lite._actors.calls.parameters import Binding, form_of_parameter
 from orbit_lite._values.arguments import json_copy
-from orbit_lite._values.changes.stamps import BLANK
+from orbit_lite._values.base import RESULT, Run, refused
+from orbit_lite._values.changes.stamps import BLANK, DATACLASS_STRUCT, PROTOBUF_JSON
+from orbit_lite._values.forms import Form
 from orbit_lite._values.methods import Method
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import OrbitError, SerializationError
 
 
 def defaults_of(binding: Binding) -> dict[str, Any]:
@@ -25,10 +28,17 @@ def defaults_of(binding: Binding) -> dict[str, Any]:
         with suppress(OrbitError):
             form = form_of_parameter(method, name)
             value = json_copy(default if form is None else form.dump(default, name), name)
-            loaded = _load(method, name, value)
+            loaded = value if form is None else _read_back(form, name, value)
             if type(loaded) is type(default) and loaded == default:
                 saved[name] = value
     return saved
+
+
+def _read_back(form: Form, name: str, value: Any) -> Any:
+    """Load a default that is about to be saved. Raises OrbitError if its JSON would have two readings."""
+    if not form.conversion.has_messages:
+        return form.load(json_copy(value, name), name)
+    return _reading(form, name, value, BLANK)
 
 
 def load_defaults(binding: Binding, saved: dict[str, Any]) -> dict[str, Any]:
@@ -36,11 +46,49 @@ def load_defaults(binding: Binding, saved: dict[str, Any]) -> dict[str, Any]:
 
     Raises OrbitError if a value no longer fits its parameter's annotation.
     """
-    names = [parameter.name for parameter in binding.left_out]
-    return {name: _load(binding.method, name, saved[name]) for name in names if name in saved}
+    parameters = [parameter for parameter in binding.left_out if parameter.name in saved]
+    return {parameter.name: _load(binding.method, parameter, saved[parameter.name]) for parameter in parameters}
 
 
-def _load(method: Method, name: str, value: Any) -> Any:
+def _load(method: Method, parameter: Parameter, value: Any) -> Any:
+    name = parameter.name
     form = form_of_parameter(method, name)
     value = json_copy(value, name)
-    return value if form is None else form.load(value, name, stamp=BLANK)
+    if form is None:
+        return value
+    stamp = _stamp_of(form, parameter, value) if form.conversion.has_messages else None
+    return form.load(value, name, stamp=stamp, is_for_work=True)
+
+
+def _stamp_of(form: Form, parameter: Parameter, value: Any) -> str:
+    """Return a stamp that says in which form a default's messages were saved. Raises SerializationError.
+
+    Defaults have no stamp of their own, and release 0.9.0 saved a Struct in another form. Today's default decides.
+    """
+    name = parameter.name
+    with suppress(OrbitError):
+        if form.dump(parameter.default, name) == value:
+            return form.stamp()
+    readings = {}
+    for stamp in (PROTOBUF_JSON, DATACLASS_STRUCT):
+        with suppress(OrbitError):
+            readings[stamp] = _reading(form, name, value, stamp)
+            if readings[stamp] == parameter.default:
+                return stamp
+    if len(readings) == 2 and readings[PROTOBUF_JSON] != readings[DATACLASS_STRUCT]:
+        form.load(value, name, stamp=PROTOBUF_JSON, is_for_work=True)  # a renamed field has another cure
+        raise SerializationError(
+            f"the saved default of `{name}` has a Struct or a Value that release 0.9.0 would read differently, and "
+            "neither reading is today's default: put the earlier default back until the run has ended"
+        )
+    return next(iter(readings), PROTOBUF_JSON)
+
+
+def _reading(form: Form, name: str, value: Any, stamp: str) -> Any:
+    """Return what JSON means with this stamp, without a warning or an error about unknown fields."""
+    run = Run(RESULT, is_verbatim=True)
+    run.stamp = stamp
+    try:
+        return form.conversion.load(json_copy(value, name), run)
+    except Exception as error:  # the constructors of users' classes may raise anything
+        raise refused(name, error) from error
