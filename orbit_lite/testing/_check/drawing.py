@@ -86,6 +86,11 @@ class Drawer:
         depth = _FULL_DEPTH if is_plain else self._random.choice(_HARSH_DEPTHS)
         return [self._message(method.request_type, depth) for _ in range(count)]
 
+    def empty_request(self, method: Method) -> Any:
+        """Return the empty request of a method."""
+        self.begin_request(method, is_plain=False)
+        return self.empty(method.request_type)
+
     def empty(self, cls: Any) -> Any:
         """Return a message with only the fields that proto2 requires."""
         fields = plan_of(cls).fields if is_betterproto(cls) else ()

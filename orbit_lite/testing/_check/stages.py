@@ -91,8 +91,7 @@ class Planner:
         for method in reversed(self._methods):  # readers are mostly declared last, and shall meet an empty service
             if method.client_streaming:
                 yield PlannedCall(Stage.FIRST_EMPTY, method, [])
-            self._drawer.begin_request(method, is_plain=False)
-            yield PlannedCall(Stage.FIRST_EMPTY, method, [self._drawer.empty(method.request_type)])
+            yield PlannedCall(Stage.FIRST_EMPTY, method, [self._drawer.empty_request(method)])
 
     def _known(self) -> Iterator[PlannedCall]:
         deletes_last = sorted(self._methods, key=is_delete)
@@ -124,7 +123,7 @@ class Planner:
 
     def _last_empty(self) -> Iterator[PlannedCall]:
         for method in self._drawable:
-            yield PlannedCall(Stage.LAST_EMPTY, method, [self._drawer.empty(method.request_type)])
+            yield PlannedCall(Stage.LAST_EMPTY, method, [self._drawer.empty_request(method)])
 
     def _deal_rounds(self, examples: int) -> list[list[Method]]:
         """Shuffle the turns of all methods, so that any method may follow any other, and deal them to the rounds."""

@@ -111,9 +111,8 @@ class Variations:
                 yield Change("", _with_item(items, key, first_item))
 
     def _item_changes(self, field: FieldPlan, item: Any, level: int) -> Iterator[Change]:
-        replacements = self._replacements(field)
         if level == 0:
-            yield from (Change("", replacement) for replacement in replacements)
+            yield from (Change("", replacement) for replacement in self._replacements(field))
         else:
             yield from self._message_changes(item, level - 1)
 
