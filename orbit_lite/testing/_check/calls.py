@@ -27,6 +27,8 @@ class Call:
         detail: the text of the bug's exception.
         introduced: the names that no earlier call has shown. Only an accepted call has any.
         issued: the introduced names that the service has chosen, each with its path in `replies`, such as `[0].id`.
+        is_repeat: whether the call repeats an accepted call, as a variation or to prepare for variations.
+        varied_field: the path of the field that a variation has changed, or "" for any other call.
     """
 
     service: type
@@ -41,8 +43,15 @@ class Call:
     detail: str = ""
     introduced: set[Name] = field(default_factory=set)
     issued: dict[Name, str] = field(default_factory=dict)
+    is_repeat: bool = False
+    varied_field: str = ""
 
     @property
     def is_accepted(self) -> bool:
         """Whether the service has answered OK."""
         return self.status == OK
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the service has answered with an error on purpose."""
+        return self.status not in (OK, NO_ANSWER) and not self.fault

@@ -38,7 +38,7 @@ async def check_services(
 
     Raises:
         AssertionError: a handler crashes, hangs, or gives a reply that cannot be encoded. The error, or else a
-            warning, also lists the methods that never answered OK.
+            warning, also lists the methods that never answered OK, or refused all variations.
         ConfigurationError: an argument is out of range, `skip` has an unknown name, or no method is left.
         TypeError: `known` has something else than a message.
     """

@@ -41,6 +41,7 @@ _MOST_ITEMS = 3  # of a list or a map
 _MASK_LENGTHS = (1, 1, 2, 3)  # mostly short, since one wrong path spoils a mask
 
 # Where a value comes from. Each chance applies if the sources above it have given nothing.
+_KNOWN_ID_CHANCE = 0.6  # in a plain request; several foreign keys often fit at once, and new rows still get calls
 _POOL_SCALAR_CHANCE = 0.8  # high, since a request passes only if all of its names exist
 _POOL_MESSAGE_CHANCE = 0.3  # low, since a reused message tries nothing new
 _RECENT_CHANCE = 0.35  # finds the names that clients choose, and leaves room for unused names
@@ -155,7 +156,18 @@ class Drawer:
             return reused or self._message(field.cls, depth - 1)
         if field.kind in extremes.LISTED_KINDS:
             return self._random.choice(extremes.listed_values(field))
-        return self._scalar(field.wrapped or field.kind, word_of(field.name))
+        kind = field.wrapped or field.kind
+        return self._known_id(kind, field.name) or self._scalar(kind, word_of(field.name))
+
+    def _known_id(self, kind: str, field_name: str) -> Any:
+        """Return perhaps the id of a known row that a foreign key refers to, or else None."""
+        ids = self._memory.known_ids(field_name)
+        if not ids or not self._is_plain:
+            return None
+        if self._memory.accepts_issued_ids(self._method):
+            return None  # the method needs no more help, and the rows that the check has made hold the harmful values
+        row_id = self._pick(ids, _KNOWN_ID_CHANCE)
+        return row_id if fits(kind, row_id) else None
 
     def _scalar(self, kind: str, word: str) -> Any:
         cls = python_type(kind)

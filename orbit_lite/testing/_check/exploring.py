@@ -98,7 +98,8 @@ class Explorer:
         variations = Variations(call, self._random, self._memory, self._drawer)
         for change in islice(variations, affordable):
             if not self._caller.hangs(call.method):  # shrinking needs the few hangs that are left
-                await self._repeat(replace(call, requests=change.value), recipe)
+                variation = await self._repeat(replace(call, requests=change.value), recipe)
+                variation.varied_field = change.path
         self._budgets[call.method] = end - len(self._history)
         return self._history[start:]
 
@@ -113,7 +114,9 @@ class Explorer:
         return recipe
 
     async def _repeat(self, call: Call, recipe: _Recipe) -> Call:
-        return await self._caller.replay([*recipe.setup, call], recipe.fresh)
+        repeated = await self._caller.replay([*recipe.setup, call], recipe.fresh)
+        repeated.is_repeat = True
+        return repeated
 
     async def _shrink(self, call: Call) -> Call:
         """Return a call with the same fault, whose script is as short as we can find."""

@@ -8,9 +8,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Any
 
+from betterproto.casing import snake_case
+
 from orbit_lite.rpc.method import Method
 from orbit_lite.testing._check.calls import Call
 from orbit_lite.testing._check.names import Name, Part, names_in, walk
+from orbit_lite.testing._check.schema import values_of
 
 _RECENT = 10  # values or pools that count as recent; older ones more often name what is deleted
 
@@ -29,6 +32,8 @@ class Memory:
         #: The texts and ids in the known messages, whatever their field.
         self._known_values: set[object] = set()
         self._known_pools: dict[object, Pool] = {}
+        #: The ids of known messages, by the foreign key that refers to their class, such as `card_id`.
+        self._known_ids: dict[str, list[Any]] = {}
         self._issued_pools: defaultdict[object, dict[Method, Pool]] = defaultdict(dict)
         #: The pool of each name that a method has accepted, by method and key.
         self._accepted_pools: defaultdict[tuple[Method, object], list[Pool]] = defaultdict(list)
@@ -39,6 +44,7 @@ class Memory:
         for message in self.known_messages:
             for part in walk(message):
                 self._add_known(part)
+                self._add_known_id(part.value)
 
     def known_among(self, names: Iterable[Name]) -> set[Name]:
         """Return the names whose values `known=` has given."""
@@ -47,6 +53,20 @@ class Memory:
     def known_pool(self, key: object) -> Pool:
         """Return the values that `known=` has given for a key."""
         return self._known_pools.get(key, [])
+
+    def known_ids(self, field_name: str) -> list[Any]:
+        """Return the ids of the known `Card`s for a field such as `card_id`, `card_ids` or `backup_card_id`.
+
+        The longest class name wins, so `gift_card_id` means a `GiftCard` if any is known.
+        """
+        ending = field_name.removesuffix("s")
+        while ending and ending not in self._known_ids:
+            ending = ending.partition("_")[2]
+        return self._known_ids.get(ending, [])
+
+    def accepts_issued_ids(self, method: Method) -> bool:
+        """Return whether a method has accepted an id from a reply."""
+        return any(pool is not self.known_pool("id") for pool in self._accepted_pools[method, "id"])
 
     def weighted_pools(self, method: Method, key: object) -> list[Pool]:
         """Return each pool of a key once, and once more for each of its names that a method has recently accepted.
@@ -85,6 +105,14 @@ class Memory:
         self._known_pools.setdefault(part.key, []).extend(values)
         if part.key == "id" or type(part.value) in (str, bytes):
             self._known_values.update(values)
+
+    def _add_known_id(self, row: Any) -> None:
+        """Keep the id of a row, if it has any. The id of a `Card` is its field `id`, or else `card_id`."""
+        foreign_key = f"{snake_case(type(row).__name__)}_id"
+        values = values_of(row)
+        row_id = values.get("id") or values.get(foreign_key)
+        if row_id:
+            self._known_ids.setdefault(foreign_key, []).append(row_id)
 
     def _pools(self, key: object) -> list[Pool]:
         pools = [self.known_pool(key), *self._issued_pools[key].values()]

@@ -1,5 +1,6 @@
 """Find and replace names: the texts and ids in a message, by which one call refers to what another call has stored."""
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -10,6 +11,7 @@ from orbit_lite.converters.presence import build
 from orbit_lite.testing._check.schema import is_mask, values_of
 
 _END_ITEMS = 3  # read at each end of a list or a map, where its oldest and its newest items are
+_MAIL_ADDRESS = re.compile(r"(?P<mailbox>[^@]+)@(?P<domain>[\w.-]+\.[A-Za-z]+)")
 
 
 class Name(NamedTuple):
@@ -79,6 +81,9 @@ def unused_value(name: Name, number: int) -> Any:
         return name.value + number
     if isinstance(name.value, bytes):
         return name.value + str(number).encode()
+    address = _MAIL_ADDRESS.fullmatch(name.value)
+    if address:  # no domain ends in a digit
+        return f"{address['mailbox']}{number}@{address['domain']}"
     return f"{name.value}{number}"
 
 

@@ -1,9 +1,9 @@
 """Write the text of a finding, and of what a check has left untested."""
 
 from orbit_lite.rpc.method import Method
-from orbit_lite.testing._check.calls import OK, Call
+from orbit_lite.testing._check.calls import Call
 from orbit_lite.testing._check.program import program_of
-from orbit_lite.testing._check.schema import is_betterproto
+from orbit_lite.testing._check.schema import is_betterproto, is_delete
 from orbit_lite.testing._check.scripts import shown_script
 
 
@@ -19,15 +19,35 @@ def describe_finding(call: Call, history: list[Call], options: list[str]) -> str
 
 def describe_gaps(methods: list[Method], history: list[Call]) -> str:
     """Return a line for each method whose main work is untested, and what to do. Return "" if there is none."""
-    lines = []
+    unreached = []
+    unvaried = []
     for method in methods:
-        statuses = {call.status for call in history if call.method == method}
-        if OK not in statuses:
-            lines.append(f"{method.path[1:]} never answered OK: {', '.join(sorted(statuses))}")
+        name = method.path.removeprefix("/")
+        calls = [call for call in history if call.method == method]
+        repeats = [call for call in calls if call.is_repeat]
+        if not any(call.is_accepted for call in calls):
+            unreached.append(f"{name} never answered OK: {_statuses(calls)}")
         if not is_betterproto(method.request_type):
-            lines.append(
-                f"{method.path[1:]} got only empty requests and known requests: their class is not betterproto's"
-            )
-    if lines:
-        lines.append("Pass rows of the test's database, or valid requests, as known=[…].")
-    return "\n".join(lines)
+            unreached.append(f"{name} got only empty requests and known requests: their class is not betterproto's")
+        if _refusals_hide_fields(method, repeats):
+            unvaried.append(f"{name} refused all variations of an accepted request: {_statuses(repeats)}")
+    if unreached:
+        unreached.append("Pass rows of the test's database, or valid requests, as known=[…].")
+    if unvaried:
+        unvaried.append("If a method accepts a request only once, give it a test of its own, and name it in skip=[…].")
+    return "\n".join(unreached + unvaried)
+
+
+def _refusals_hide_fields(method: Method, repeats: list[Call]) -> bool:
+    """Return whether a used-up value, such as a one-time code, has kept the variations of other fields out.
+
+    If the unchanged request has passed again, nothing was used up: each variation was refused for its own change.
+    """
+    if is_delete(method):
+        return False  # any correct service deletes a fixture's row only once
+    varied_fields = {call.varied_field for call in repeats if call.varied_field}
+    return len(varied_fields) > 1 and all(call.is_refused for call in repeats)
+
+
+def _statuses(calls: list[Call]) -> str:
+    return ", ".join(sorted({call.status for call in calls}))

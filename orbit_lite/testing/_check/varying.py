@@ -83,7 +83,7 @@ class Variations:
         if level == 0:
             for mask in masks:
                 for mask_path in (*real_paths, *_ODD_MASK_PATHS):
-                    yield Change("", _with_mask(message, mask, mask_path))
+                    yield Change(f".{mask.proto_name}", _with_mask(message, mask, mask_path))
 
     def _real_paths(self, cls: type) -> list[str]:
         """Return each path that a mask in the message `cls` may mean, once."""
