@@ -40,7 +40,7 @@ class Scope:
             path: the module's dotted name.
             for_checkers: whether only type checkers need the import, because the alias is never evaluated.
         """
-        return self._imported(f"import {path}", path.rpartition(".")[2], for_checkers=for_checkers)
+        return self._imported(f"import {path}", path.rpartition(".")[2].lstrip("_"), for_checkers=for_checkers)
 
     def builtin(self, name: str, attributes: Container[str]) -> str:
         """Return the expression by which code inside a generated class refers to a builtin, such as `list`.

@@ -69,7 +69,8 @@ def _call(scope: Scope, method: MethodDescriptor, attribute: str, start: list[st
         if method.input_type == _EMPTY:
             taken = f"'{expected} | None' = None"
             start = [*start, block(f"if {request} is None", [f"{request} = {expected}()"])]
-        check = listed(f"{scope.runtime}.check_request(", [repr(method.path), request, expected])
+        stubs = scope.module("orbit_lite.rpc._stubs")
+        check = listed(f"{stubs}.check_request(", [repr(method.path), request, expected])
         start = [*start, block(f"if {request}.__class__ is not {expected}", [check])]
     options = {
         "timeout": f"'{scope.module('orbit_lite.config')}.Duration | None'",

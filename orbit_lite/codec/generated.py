@@ -8,7 +8,6 @@ from __future__ import annotations
 import dataclasses
 import importlib
 import inspect
-import logging
 import warnings
 from abc import ABC
 from collections.abc import AsyncIterable, Callable, Collection, Mapping, Sequence
@@ -18,7 +17,7 @@ import betterproto
 
 from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.message import Message
-from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField, recorded_name
+from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField
 from orbit_lite.codec.stub import ServiceStub
 
 __all__ = [
@@ -28,7 +27,6 @@ __all__ = [
     "NullableMessage",
     "ServiceBase",
     "ServiceStub",
-    "check_request",
     "deprecated",
     "enum",
     "field",
@@ -61,9 +59,6 @@ if TYPE_CHECKING:
 else:
     Enum = betterproto.Enum
     MetadataLike = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
-
-#: The paths of the methods about which `check_request` has warned.
-_warned: set[str] = set()
 
 #: An extra entry for `__dataclass_fields__`, by which `dataclasses.replace` keeps a message's unknown fields: `replace`
 #: passes every entry to the constructor. `fields` and `asdict` hide it, since `dataclass` has not made it.
@@ -193,19 +188,6 @@ def _pydantic_schema(cls: Any, _source: object, _handler: object) -> Any:
 def deprecated(name: str) -> None:
     """Warn that a deprecated message, field or method is used."""
     warnings.warn(f"{name} is deprecated", DeprecationWarning, stacklevel=2)
-
-
-def check_request(path: str, request: object, expected: type) -> None:
-    """Warn, once for each method, if a stub's request is a message of another protobuf type than `expected`.
-
-    A class that does not know its name in the .proto file passes, and so does another class for the same type.
-    """
-    found = recorded_name(type(request))
-    wanted = recorded_name(expected)
-    if found and wanted and found != wanted and path not in _warned:
-        _warned.add(path)
-        problem = "%s takes %s, but the request is %s. It is sent anyway, and the server may misread its fields"
-        logging.getLogger("orbit_lite.rpc").warning(problem, path, wanted, found)
 
 
 def handler(method: Callable[[T, Q], R]) -> Callable[[T, Q], R]:

@@ -84,7 +84,6 @@ class RaftConsensus:
                 "store=None: say SqliteLogStore.open(path), or MemoryLogStore() to lose everything with the process"
             )
         check_kind("node_id", node_id, NodeId, "key")
-        check_kind("store", store, "a LogStore, such as SqliteLogStore.open(path)", "save", "store_id", "peers")
         check_kind("machines", machines or {}, "a dict of state machines by name", "items")
         for name, machine in (machines or {}).items():
             check_kind(f"machines[{name!r}]", machine, "a StateMachine", "snapshot")
@@ -125,7 +124,8 @@ class RaftConsensus:
         """
         if self._thread is not None:
             raise ConfigurationError(f"consensus of {self.node_id} starts once, make a new one")
-        if len(self._founders) > 1:  # a node alone never uses its transport
+        check_kind("store", self.store, "a LogStore, such as SqliteLogStore.open(path)", "save", "store_id", "peers")
+        if len(self._founders) > 1 and cast(object, transport) is not None:  # otherwise it may be a placeholder
             check_kind("transport", transport, "a RaftTransport", "send_vote_request", "send_append_entries")
         if isinstance(transport, BoundTransport):
             transport.bind(self)

@@ -92,6 +92,7 @@ UPWARD = {
     "_admin.Node": "OrbitNode",
     "_admin.Settings": "NodeConfig",
     "_runtime.RetryRule": "Retries",
+    "codec._Metadata": "Metadata",
     "directory.Host": "EtcdMembership",
     "raft.AddressTable": "GrpcRaftTransport",
     "raft.AskingTransport": "GrpcRaftTransport",

@@ -12,9 +12,8 @@ import pytest
 from grpclib.testing import ChannelFor
 
 from orbit_lite import BalancedChannel, Channel, ConnectionPool, Server
-from orbit_lite.codec import generated
 from orbit_lite.codec.well_known import Empty
-from orbit_lite.rpc import Deadline, Internal, Unimplemented, current_call, in_thread, open_call
+from orbit_lite.rpc import Deadline, Internal, Unimplemented, _stubs, current_call, in_thread, open_call
 from orbit_proto.grpc.health.v1 import HealthStub
 
 SCHEMA = Path(__file__).parents[1] / "annotated/programs/notes.proto"
@@ -170,7 +169,7 @@ async def test_a_method_that_is_not_overridden_gets_one_warning(notes, caplog):
 
 
 async def test_a_request_of_another_type_is_sent_with_one_warning(make, notes, service, caplog, monkeypatch):
-    monkeypatch.setattr(generated, "_warned", set())
+    monkeypatch.setattr(_stubs, "_warned", set())
     copy = make(SCHEMA.read_text(encoding="utf-8"))
     async with channel_to(service) as channel:
         stub = notes.NotesStub(channel)

@@ -225,6 +225,7 @@ async def test_stand_ins_mocks_and_generators_pass(at):
     assert len(seen) == 4
 
     await stub(at, channel=SimpleNamespace(unary_unary=AsyncMock()), request=MagicMock())
+    assert not Channel(MagicMock(), MagicMock()).is_connected
     assert HealthServiceStub(None).channel is None
     await GrpcTransactionMessageSender(NODE, object()).close()
     assert NodeIdConverter.to_proto(SimpleNamespace(key="a", namespace="default")) == NodeIdConverter.to_proto(NODE)

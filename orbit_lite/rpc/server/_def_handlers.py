@@ -52,7 +52,8 @@ def advise(func: Any, error: BaseException) -> None:
         error.add_note(_ADVICE % method.__qualname__)
     elif type(error) is GRPCError and error.status is grpclib.const.Status.UNIMPLEMENTED and _is_not_overridden(func):
         cls: type = type(func.__self__)
-        _warn_once_of_missing(cls, func.__name__.removeprefix("__rpc_"))
+        if not cls.__module__.startswith("orbit_lite."):  # our own services leave methods out on purpose
+            _warn_once_of_missing(cls, func.__name__.removeprefix("__rpc_"))
 
 
 def _is_not_overridden(func: Any) -> bool:

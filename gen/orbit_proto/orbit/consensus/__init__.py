@@ -6,6 +6,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
 
@@ -64,7 +65,7 @@ class RaftConsensusStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'VoteResponseProto':
         if vote_request_proto.__class__ is not VoteRequestProto:
-            _orbit.check_request('/orbit.consensus.RaftConsensus/RequestVote', vote_request_proto, VoteRequestProto)
+            _stubs.check_request('/orbit.consensus.RaftConsensus/RequestVote', vote_request_proto, VoteRequestProto)
         return await self._unary_unary(
             '/orbit.consensus.RaftConsensus/RequestVote',
             vote_request_proto,
@@ -83,7 +84,7 @@ class RaftConsensusStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AppendEntriesResponseProto':
         if append_entries_request_proto.__class__ is not AppendEntriesRequestProto:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.consensus.RaftConsensus/AppendEntries',
                 append_entries_request_proto,
                 AppendEntriesRequestProto,

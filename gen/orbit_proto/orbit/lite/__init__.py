@@ -29,6 +29,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
 
@@ -124,7 +125,7 @@ class ActivityStub(_orbit.ServiceStub):
     ) -> 'GetActivityResponse':
         """Returns what the node did in the last seconds. Nodes ask each other while somebody watches the cluster."""
         if get_activity_request.__class__ is not GetActivityRequest:
-            _orbit.check_request('/orbit.lite.Activity/GetActivity', get_activity_request, GetActivityRequest)
+            _stubs.check_request('/orbit.lite.Activity/GetActivity', get_activity_request, GetActivityRequest)
         return await self._unary_unary(
             '/orbit.lite.Activity/GetActivity',
             get_activity_request,
@@ -144,7 +145,7 @@ class ActivityStub(_orbit.ServiceStub):
     ) -> 'GetOverviewResponse':
         """Returns the state of the whole cluster, as its admin page shows it."""
         if get_overview_request.__class__ is not GetOverviewRequest:
-            _orbit.check_request('/orbit.lite.Activity/GetOverview', get_overview_request, GetOverviewRequest)
+            _stubs.check_request('/orbit.lite.Activity/GetOverview', get_overview_request, GetOverviewRequest)
         return await self._unary_unary(
             '/orbit.lite.Activity/GetOverview',
             get_overview_request,
@@ -293,7 +294,7 @@ class ActorsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'InvokeResponse':
         if invoke_request.__class__ is not InvokeRequest:
-            _orbit.check_request('/orbit.lite.Actors/Invoke', invoke_request, InvokeRequest)
+            _stubs.check_request('/orbit.lite.Actors/Invoke', invoke_request, InvokeRequest)
         return await self._unary_unary(
             '/orbit.lite.Actors/Invoke',
             invoke_request,
@@ -313,7 +314,7 @@ class ActorsStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[InvokeResponse, None]':
         """Calls a method that returns a stream of values."""
         if invoke_request.__class__ is not InvokeRequest:
-            _orbit.check_request('/orbit.lite.Actors/Stream', invoke_request, InvokeRequest)
+            _stubs.check_request('/orbit.lite.Actors/Stream', invoke_request, InvokeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Actors/Stream',
             invoke_request,
@@ -648,7 +649,7 @@ class NodeAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetStatusResponse':
         if get_status_request.__class__ is not GetStatusRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/GetStatus', get_status_request, GetStatusRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/GetStatus', get_status_request, GetStatusRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/GetStatus',
             get_status_request,
@@ -667,7 +668,7 @@ class NodeAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListNodesResponse':
         if list_nodes_request.__class__ is not ListNodesRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/ListNodes', list_nodes_request, ListNodesRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/ListNodes', list_nodes_request, ListNodesRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ListNodes',
             list_nodes_request,
@@ -686,7 +687,7 @@ class NodeAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListActorsResponse':
         if list_actors_request.__class__ is not ListActorsRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/ListActors', list_actors_request, ListActorsRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/ListActors', list_actors_request, ListActorsRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ListActors',
             list_actors_request,
@@ -706,7 +707,7 @@ class NodeAdminStub(_orbit.ServiceStub):
     ) -> 'GetActorResponse':
         """Returns what the cluster keeps of an actor, and what the actor does now, wherever it is active."""
         if get_actor_request.__class__ is not GetActorRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/GetActor', get_actor_request, GetActorRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/GetActor', get_actor_request, GetActorRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/GetActor',
             get_actor_request,
@@ -726,7 +727,7 @@ class NodeAdminStub(_orbit.ServiceStub):
     ) -> 'FindActorsResponse':
         """Finds actors whose state the cluster keeps, active or not."""
         if find_actors_request.__class__ is not FindActorsRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/FindActors', find_actors_request, FindActorsRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/FindActors', find_actors_request, FindActorsRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/FindActors',
             find_actors_request,
@@ -746,7 +747,7 @@ class NodeAdminStub(_orbit.ServiceStub):
     ) -> 'ChangeCallResponse':
         """Cancels a call that an actor has scheduled, or lets it be tried now."""
         if change_call_request.__class__ is not ChangeCallRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/ChangeCall', change_call_request, ChangeCallRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/ChangeCall', change_call_request, ChangeCallRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/ChangeCall',
             change_call_request,
@@ -765,7 +766,7 @@ class NodeAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListTransactionsResponse':
         if list_transactions_request.__class__ is not ListTransactionsRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.lite.NodeAdmin/ListTransactions',
                 list_transactions_request,
                 ListTransactionsRequest,
@@ -789,7 +790,7 @@ class NodeAdminStub(_orbit.ServiceStub):
     ) -> 'TransactionView':
         """Decides how a transaction ends that waits for somebody who is lost. The decision stays in the log."""
         if resolve_transaction_request.__class__ is not ResolveTransactionRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.lite.NodeAdmin/ResolveTransaction',
                 resolve_transaction_request,
                 ResolveTransactionRequest,
@@ -812,7 +813,7 @@ class NodeAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'DrainResponse':
         if drain_request.__class__ is not DrainRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/Drain', drain_request, DrainRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/Drain', drain_request, DrainRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/Drain',
             drain_request,
@@ -832,7 +833,7 @@ class NodeAdminStub(_orbit.ServiceStub):
     ) -> 'AnnounceResponse':
         """Introduces the caller. The node answers with its own identity after it has reached the caller at the given address."""
         if announce_request.__class__ is not AnnounceRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/Announce', announce_request, AnnounceRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/Announce', announce_request, AnnounceRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/Announce',
             announce_request,
@@ -852,7 +853,7 @@ class NodeAdminStub(_orbit.ServiceStub):
     ) -> 'AnnounceResponse':
         """Returns the node's identity and changes nothing. Nodes use it to verify an announcement."""
         if get_identity_request.__class__ is not GetIdentityRequest:
-            _orbit.check_request('/orbit.lite.NodeAdmin/GetIdentity', get_identity_request, GetIdentityRequest)
+            _stubs.check_request('/orbit.lite.NodeAdmin/GetIdentity', get_identity_request, GetIdentityRequest)
         return await self._unary_unary(
             '/orbit.lite.NodeAdmin/GetIdentity',
             get_identity_request,
@@ -1223,7 +1224,7 @@ class DataStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[ExportChunk, None]':
         """Returns JSON Lines, as of one moment."""
         if export_request.__class__ is not ExportRequest:
-            _orbit.check_request('/orbit.lite.Data/Export', export_request, ExportRequest)
+            _stubs.check_request('/orbit.lite.Data/Export', export_request, ExportRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Data/Export',
             export_request,
@@ -1270,7 +1271,7 @@ class DataStub(_orbit.ServiceStub):
     ) -> 'ListAuditResponse':
         """Returns the audit records, the newest first."""
         if list_audit_request.__class__ is not ListAuditRequest:
-            _orbit.check_request('/orbit.lite.Data/ListAudit', list_audit_request, ListAuditRequest)
+            _stubs.check_request('/orbit.lite.Data/ListAudit', list_audit_request, ListAuditRequest)
         return await self._unary_unary(
             '/orbit.lite.Data/ListAudit',
             list_audit_request,
@@ -1290,7 +1291,7 @@ class DataStub(_orbit.ServiceStub):
     ) -> 'HoldResponse':
         """Before an operator's change: the node activates none of these actors until `Release`, or for some seconds."""
         if hold_request.__class__ is not HoldRequest:
-            _orbit.check_request('/orbit.lite.Data/Hold', hold_request, HoldRequest)
+            _stubs.check_request('/orbit.lite.Data/Hold', hold_request, HoldRequest)
         return await self._unary_unary(
             '/orbit.lite.Data/Hold',
             hold_request,
@@ -1310,7 +1311,7 @@ class DataStub(_orbit.ServiceStub):
     ) -> 'HoldResponse':
         """After it: the node ends the activations that began before the change."""
         if hold_request.__class__ is not HoldRequest:
-            _orbit.check_request('/orbit.lite.Data/Release', hold_request, HoldRequest)
+            _stubs.check_request('/orbit.lite.Data/Release', hold_request, HoldRequest)
         return await self._unary_unary(
             '/orbit.lite.Data/Release',
             hold_request,
@@ -1627,7 +1628,7 @@ class DiagnosisStub(_orbit.ServiceStub):
     ) -> 'ExamineResponse':
         """Returns what the node is, and measures how it works."""
         if examine_request.__class__ is not ExamineRequest:
-            _orbit.check_request('/orbit.lite.Diagnosis/Examine', examine_request, ExamineRequest)
+            _stubs.check_request('/orbit.lite.Diagnosis/Examine', examine_request, ExamineRequest)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/Examine',
             examine_request,
@@ -1647,7 +1648,7 @@ class DiagnosisStub(_orbit.ServiceStub):
     ) -> 'ListEventsResponse':
         """Returns the last events of the node's flight recorder, the oldest first."""
         if list_events_request.__class__ is not ListEventsRequest:
-            _orbit.check_request('/orbit.lite.Diagnosis/ListEvents', list_events_request, ListEventsRequest)
+            _stubs.check_request('/orbit.lite.Diagnosis/ListEvents', list_events_request, ListEventsRequest)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/ListEvents',
             list_events_request,
@@ -1667,7 +1668,7 @@ class DiagnosisStub(_orbit.ServiceStub):
     ) -> 'NoteStallResponse':
         """A thread of a node says what blocks one of its event loops. It repeats that twice a second."""
         if stall.__class__ is not Stall:
-            _orbit.check_request('/orbit.lite.Diagnosis/NoteStall', stall, Stall)
+            _stubs.check_request('/orbit.lite.Diagnosis/NoteStall', stall, Stall)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/NoteStall',
             stall,
@@ -1687,7 +1688,7 @@ class DiagnosisStub(_orbit.ServiceStub):
     ) -> 'JudgeAttemptResponse':
         """A node asks whether an attempt of a call has cost this node its lease or its life."""
         if judge_attempt_request.__class__ is not JudgeAttemptRequest:
-            _orbit.check_request('/orbit.lite.Diagnosis/JudgeAttempt', judge_attempt_request, JudgeAttemptRequest)
+            _stubs.check_request('/orbit.lite.Diagnosis/JudgeAttempt', judge_attempt_request, JudgeAttemptRequest)
         return await self._unary_unary(
             '/orbit.lite.Diagnosis/JudgeAttempt',
             judge_attempt_request,
@@ -1853,7 +1854,7 @@ class DirectoryPeerStub(_orbit.ServiceStub):
     ) -> 'LocateResponse':
         """Asks the owner of an actor's partition for the actor's host."""
         if locate_request.__class__ is not LocateRequest:
-            _orbit.check_request('/orbit.lite.DirectoryPeer/Locate', locate_request, LocateRequest)
+            _stubs.check_request('/orbit.lite.DirectoryPeer/Locate', locate_request, LocateRequest)
         return await self._unary_unary(
             '/orbit.lite.DirectoryPeer/Locate',
             locate_request,
@@ -1873,7 +1874,7 @@ class DirectoryPeerStub(_orbit.ServiceStub):
     ) -> 'VacateResponse':
         """Tells the owner that the actor has ended on its host."""
         if placed_actor.__class__ is not PlacedActor:
-            _orbit.check_request('/orbit.lite.DirectoryPeer/Vacate', placed_actor, PlacedActor)
+            _stubs.check_request('/orbit.lite.DirectoryPeer/Vacate', placed_actor, PlacedActor)
         return await self._unary_unary(
             '/orbit.lite.DirectoryPeer/Vacate',
             placed_actor,
@@ -1893,7 +1894,7 @@ class DirectoryPeerStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[ListPlacedResponse, None]':
         """Asks a member for its actors in the partitions of a new owner. It refuses grants of earlier owners from then on."""
         if list_placed_request.__class__ is not ListPlacedRequest:
-            _orbit.check_request('/orbit.lite.DirectoryPeer/ListPlaced', list_placed_request, ListPlacedRequest)
+            _stubs.check_request('/orbit.lite.DirectoryPeer/ListPlaced', list_placed_request, ListPlacedRequest)
         _replies = self._unary_stream(
             '/orbit.lite.DirectoryPeer/ListPlaced',
             list_placed_request,
@@ -2128,7 +2129,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'IntroduceResponse':
         """Returns the cluster's authorities. The caller compares them with the digest in its token."""
         if introduce_request.__class__ is not IntroduceRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Introduce', introduce_request, IntroduceRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Introduce', introduce_request, IntroduceRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Introduce',
             introduce_request,
@@ -2148,7 +2149,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'Credentials':
         """Gives credentials to somebody who knows the secret of an invitation."""
         if enrol_request.__class__ is not EnrolRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Enrol', enrol_request, EnrolRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Enrol', enrol_request, EnrolRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Enrol',
             enrol_request,
@@ -2168,7 +2169,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'Credentials':
         """Gives the caller a new certificate for its present identity."""
         if renew_request.__class__ is not RenewRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Renew', renew_request, RenewRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Renew', renew_request, RenewRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Renew',
             renew_request,
@@ -2188,7 +2189,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'FetchAuthorityResponse':
         """Gives a voter, or an operator's backup, the authority itself, with its key."""
         if fetch_authority_request.__class__ is not FetchAuthorityRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/FetchAuthority', fetch_authority_request, FetchAuthorityRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/FetchAuthority', fetch_authority_request, FetchAuthorityRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/FetchAuthority',
             fetch_authority_request,
@@ -2208,7 +2209,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'InviteResponse':
         """The others are for operators. Makes the token for an invitation."""
         if invite_request.__class__ is not InviteRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Invite', invite_request, InviteRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Invite', invite_request, InviteRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Invite',
             invite_request,
@@ -2228,7 +2229,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'Credentials':
         """Makes credentials for a client or an operator."""
         if issue_request.__class__ is not IssueRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Issue', issue_request, IssueRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Issue', issue_request, IssueRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Issue',
             issue_request,
@@ -2248,7 +2249,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'RevokeResponse':
         """Refuses all certificates of a name, or an invitation."""
         if revoke_request.__class__ is not RevokeRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Revoke', revoke_request, RevokeRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Revoke', revoke_request, RevokeRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Revoke',
             revoke_request,
@@ -2268,7 +2269,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'RotateResponse':
         """Replaces the authority, or ends the trust in all but the newest."""
         if rotate_request.__class__ is not RotateRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Rotate', rotate_request, RotateRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Rotate', rotate_request, RotateRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Rotate',
             rotate_request,
@@ -2288,7 +2289,7 @@ class EnrolmentStub(_orbit.ServiceStub):
     ) -> 'CertificateReport':
         """Lists authorities, certificates and invitations."""
         if certificate_report_request.__class__ is not CertificateReportRequest:
-            _orbit.check_request('/orbit.lite.Enrolment/Report', certificate_report_request, CertificateReportRequest)
+            _stubs.check_request('/orbit.lite.Enrolment/Report', certificate_report_request, CertificateReportRequest)
         return await self._unary_unary(
             '/orbit.lite.Enrolment/Report',
             certificate_report_request,
@@ -2586,7 +2587,7 @@ class FallbackStub(_orbit.ServiceStub):
     ) -> 'ActorHome':
         """Returns the node of an actor. An actor without a home gets one."""
         if find_home_request.__class__ is not FindHomeRequest:
-            _orbit.check_request('/orbit.lite.Fallback/FindHome', find_home_request, FindHomeRequest)
+            _stubs.check_request('/orbit.lite.Fallback/FindHome', find_home_request, FindHomeRequest)
         return await self._unary_unary(
             '/orbit.lite.Fallback/FindHome',
             find_home_request,
@@ -2606,7 +2607,7 @@ class FallbackStub(_orbit.ServiceStub):
     ) -> 'DecideResponse':
         """Proposes an entry of the actors' records or of the directory, and returns the reply once it is applied."""
         if decide_request.__class__ is not DecideRequest:
-            _orbit.check_request('/orbit.lite.Fallback/Decide', decide_request, DecideRequest)
+            _stubs.check_request('/orbit.lite.Fallback/Decide', decide_request, DecideRequest)
         return await self._unary_unary(
             '/orbit.lite.Fallback/Decide',
             decide_request,
@@ -2626,7 +2627,7 @@ class FallbackStub(_orbit.ServiceStub):
     ) -> 'TransactionOutcome':
         """Returns the outcome of a transaction that has committed, and otherwise the `begun` of a new attempt."""
         if check_id_request.__class__ is not CheckIdRequest:
-            _orbit.check_request('/orbit.lite.Fallback/CheckId', check_id_request, CheckIdRequest)
+            _stubs.check_request('/orbit.lite.Fallback/CheckId', check_id_request, CheckIdRequest)
         return await self._unary_unary(
             '/orbit.lite.Fallback/CheckId',
             check_id_request,
@@ -2646,7 +2647,7 @@ class FallbackStub(_orbit.ServiceStub):
     ) -> 'StorePages':
         """Answers questions about rows, indexes and saved actors, all as of one moment after every acknowledged commit."""
         if store_questions.__class__ is not StoreQuestions:
-            _orbit.check_request('/orbit.lite.Fallback/Read', store_questions, StoreQuestions)
+            _stubs.check_request('/orbit.lite.Fallback/Read', store_questions, StoreQuestions)
         return await self._unary_unary(
             '/orbit.lite.Fallback/Read',
             store_questions,
@@ -2787,7 +2788,7 @@ class LeasesStub(_orbit.ServiceStub):
     ) -> 'LeaseAnswer':
         """A heartbeat: the life asks for support."""
         if lease_question.__class__ is not LeaseQuestion:
-            _orbit.check_request('/orbit.lite.Leases/Renew', lease_question, LeaseQuestion)
+            _stubs.check_request('/orbit.lite.Leases/Renew', lease_question, LeaseQuestion)
         return await self._unary_unary(
             '/orbit.lite.Leases/Renew',
             lease_question,
@@ -2807,7 +2808,7 @@ class LeasesStub(_orbit.ServiceStub):
     ) -> 'LeaseAnswer':
         """The leader asks how long ago the witness last supported a life that the log suspects."""
         if lease_question.__class__ is not LeaseQuestion:
-            _orbit.check_request('/orbit.lite.Leases/Testify', lease_question, LeaseQuestion)
+            _stubs.check_request('/orbit.lite.Leases/Testify', lease_question, LeaseQuestion)
         return await self._unary_unary(
             '/orbit.lite.Leases/Testify',
             lease_question,
@@ -2827,7 +2828,7 @@ class LeasesStub(_orbit.ServiceStub):
     ) -> 'StuckReply':
         """A thread of a node says which actors block its event loop. They start nowhere else until 3 s after the last report."""
         if stuck_report.__class__ is not StuckReport:
-            _orbit.check_request('/orbit.lite.Leases/ReportStuck', stuck_report, StuckReport)
+            _stubs.check_request('/orbit.lite.Leases/ReportStuck', stuck_report, StuckReport)
         return await self._unary_unary(
             '/orbit.lite.Leases/ReportStuck',
             stuck_report,
@@ -2958,7 +2959,7 @@ class LogFeedStub(_orbit.ServiceStub):
     ) -> 'ReadLogResponse':
         """Returns committed entries. For a while the member keeps those after `after` in its log, even if it takes a snapshot."""
         if read_log_request.__class__ is not ReadLogRequest:
-            _orbit.check_request('/orbit.lite.LogFeed/ReadLog', read_log_request, ReadLogRequest)
+            _stubs.check_request('/orbit.lite.LogFeed/ReadLog', read_log_request, ReadLogRequest)
         return await self._unary_unary(
             '/orbit.lite.LogFeed/ReadLog',
             read_log_request,
@@ -3119,7 +3120,7 @@ class QueriesStub(_orbit.ServiceStub):
     ) -> 'FindResponse':
         """Returns one page. While it has a cursor, ask again with that as `after`."""
         if find_request.__class__ is not FindRequest:
-            _orbit.check_request('/orbit.lite.Queries/Find', find_request, FindRequest)
+            _stubs.check_request('/orbit.lite.Queries/Find', find_request, FindRequest)
         return await self._unary_unary(
             '/orbit.lite.Queries/Find',
             find_request,
@@ -3138,7 +3139,7 @@ class QueriesStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListIndexesResponse':
         if list_indexes_request.__class__ is not ListIndexesRequest:
-            _orbit.check_request('/orbit.lite.Queries/ListIndexes', list_indexes_request, ListIndexesRequest)
+            _stubs.check_request('/orbit.lite.Queries/ListIndexes', list_indexes_request, ListIndexesRequest)
         return await self._unary_unary(
             '/orbit.lite.Queries/ListIndexes',
             list_indexes_request,
@@ -3158,7 +3159,7 @@ class QueriesStub(_orbit.ServiceStub):
     ) -> 'ListRunsResponse':
         """Returns one page of a workflow's runs, each with its actor, id, method and status."""
         if find_runs_request.__class__ is not FindRunsRequest:
-            _orbit.check_request('/orbit.lite.Queries/FindRuns', find_runs_request, FindRunsRequest)
+            _stubs.check_request('/orbit.lite.Queries/FindRuns', find_runs_request, FindRunsRequest)
         return await self._unary_unary(
             '/orbit.lite.Queries/FindRuns',
             find_runs_request,
@@ -3600,7 +3601,7 @@ class RaftPeerStub(_orbit.ServiceStub):
     ) -> 'IdentifyResponse':
         """Returns the node's identity and the members that it knows. Callers ask for it before they trust the node."""
         if identify_request.__class__ is not IdentifyRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/Identify', identify_request, IdentifyRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/Identify', identify_request, IdentifyRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/Identify',
             identify_request,
@@ -3620,7 +3621,7 @@ class RaftPeerStub(_orbit.ServiceStub):
     ) -> 'BallotResponse':
         """Asks whether the node would vote for the candidate. No term changes (thesis 9.6)."""
         if ballot_request.__class__ is not BallotRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/PreVote', ballot_request, BallotRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/PreVote', ballot_request, BallotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/PreVote',
             ballot_request,
@@ -3642,7 +3643,7 @@ class RaftPeerStub(_orbit.ServiceStub):
         4.2.3).
         """
         if ballot_request.__class__ is not BallotRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/TransferVote', ballot_request, BallotRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/TransferVote', ballot_request, BallotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/TransferVote',
             ballot_request,
@@ -3662,7 +3663,7 @@ class RaftPeerStub(_orbit.ServiceStub):
     ) -> 'InstallSnapshotResponse':
         """Sends one chunk of a snapshot (Raft figure 13)."""
         if install_snapshot_request.__class__ is not InstallSnapshotRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/InstallSnapshot', install_snapshot_request, InstallSnapshotRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/InstallSnapshot', install_snapshot_request, InstallSnapshotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/InstallSnapshot',
             install_snapshot_request,
@@ -3682,7 +3683,7 @@ class RaftPeerStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[StatePiece, None]':
         """Streams the state of a large state machine, which snapshots do not contain."""
         if fetch_state_request.__class__ is not FetchStateRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/FetchState', fetch_state_request, FetchStateRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/FetchState', fetch_state_request, FetchStateRequest)
         _replies = self._unary_stream(
             '/orbit.lite.RaftPeer/FetchState',
             fetch_state_request,
@@ -3704,7 +3705,7 @@ class RaftPeerStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TimeoutNowResponse':
         if timeout_now_request.__class__ is not TimeoutNowRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/TimeoutNow', timeout_now_request, TimeoutNowRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/TimeoutNow', timeout_now_request, TimeoutNowRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/TimeoutNow',
             timeout_now_request,
@@ -3723,7 +3724,7 @@ class RaftPeerStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ReadIndexResponse':
         if read_index_request.__class__ is not ReadIndexRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/ReadIndex', read_index_request, ReadIndexRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/ReadIndex', read_index_request, ReadIndexRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/ReadIndex',
             read_index_request,
@@ -3743,7 +3744,7 @@ class RaftPeerStub(_orbit.ServiceStub):
     ) -> 'ProposeResponse':
         """Appends commands for a follower."""
         if propose_request.__class__ is not ProposeRequest:
-            _orbit.check_request('/orbit.lite.RaftPeer/Propose', propose_request, ProposeRequest)
+            _stubs.check_request('/orbit.lite.RaftPeer/Propose', propose_request, ProposeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftPeer/Propose',
             propose_request,
@@ -4030,7 +4031,7 @@ class RaftMembershipStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'JoinResponse':
         if join_request.__class__ is not JoinRequest:
-            _orbit.check_request('/orbit.lite.RaftMembership/Join', join_request, JoinRequest)
+            _stubs.check_request('/orbit.lite.RaftMembership/Join', join_request, JoinRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftMembership/Join',
             join_request,
@@ -4081,7 +4082,7 @@ class RaftAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetRaftStatusResponse':
         if get_raft_status_request.__class__ is not GetRaftStatusRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/GetRaftStatus', get_raft_status_request, GetRaftStatusRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/GetRaftStatus', get_raft_status_request, GetRaftStatusRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/GetRaftStatus',
             get_raft_status_request,
@@ -4100,7 +4101,7 @@ class RaftAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransferLeadershipResponse':
         if transfer_leadership_request.__class__ is not TransferLeadershipRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.lite.RaftAdmin/TransferLeadership',
                 transfer_leadership_request,
                 TransferLeadershipRequest,
@@ -4123,7 +4124,7 @@ class RaftAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'AddNodeResponse':
         if add_node_request.__class__ is not AddNodeRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/AddNode', add_node_request, AddNodeRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/AddNode', add_node_request, AddNodeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/AddNode',
             add_node_request,
@@ -4143,7 +4144,7 @@ class RaftAdminStub(_orbit.ServiceStub):
     ) -> 'PromoteNodeResponse':
         """Makes a learner a voter as soon as it has caught up (thesis 4.2.1)."""
         if promote_node_request.__class__ is not PromoteNodeRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/PromoteNode', promote_node_request, PromoteNodeRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/PromoteNode', promote_node_request, PromoteNodeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/PromoteNode',
             promote_node_request,
@@ -4162,7 +4163,7 @@ class RaftAdminStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'RemoveNodeResponse':
         if remove_node_request.__class__ is not RemoveNodeRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/RemoveNode', remove_node_request, RemoveNodeRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/RemoveNode', remove_node_request, RemoveNodeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/RemoveNode',
             remove_node_request,
@@ -4182,7 +4183,7 @@ class RaftAdminStub(_orbit.ServiceStub):
     ) -> 'TakeSnapshotResponse':
         """Writes a snapshot and deletes the log before it."""
         if take_snapshot_request.__class__ is not TakeSnapshotRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/TakeSnapshot', take_snapshot_request, TakeSnapshotRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/TakeSnapshot', take_snapshot_request, TakeSnapshotRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/TakeSnapshot',
             take_snapshot_request,
@@ -4202,7 +4203,7 @@ class RaftAdminStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[BackupChunk, None]':
         """Streams a copy of all applied state: the bytes of a backup file, which ends with its own checksum."""
         if backup_request.__class__ is not BackupRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/Backup', backup_request, BackupRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/Backup', backup_request, BackupRequest)
         _replies = self._unary_stream(
             '/orbit.lite.RaftAdmin/Backup',
             backup_request,
@@ -4225,7 +4226,7 @@ class RaftAdminStub(_orbit.ServiceStub):
     ) -> 'ResumeResponse':
         """Lets the scheduled calls and runs go on, if a restore has paused them. Any member takes it."""
         if resume_request.__class__ is not ResumeRequest:
-            _orbit.check_request('/orbit.lite.RaftAdmin/Resume', resume_request, ResumeRequest)
+            _stubs.check_request('/orbit.lite.RaftAdmin/Resume', resume_request, ResumeRequest)
         return await self._unary_unary(
             '/orbit.lite.RaftAdmin/Resume',
             resume_request,
@@ -4445,7 +4446,7 @@ class RebalancingStub(_orbit.ServiceStub):
         Cancelling the call stops the moves.
         """
         if rebalance_request.__class__ is not RebalanceRequest:
-            _orbit.check_request('/orbit.lite.Rebalancing/Rebalance', rebalance_request, RebalanceRequest)
+            _stubs.check_request('/orbit.lite.Rebalancing/Rebalance', rebalance_request, RebalanceRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Rebalancing/Rebalance',
             rebalance_request,
@@ -4752,7 +4753,7 @@ class RepairStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[ScanSavedResponse, None]':
         """Returns the data as it is stored, as of one moment."""
         if scan_saved_request.__class__ is not ScanSavedRequest:
-            _orbit.check_request('/orbit.lite.Repair/ScanSaved', scan_saved_request, ScanSavedRequest)
+            _stubs.check_request('/orbit.lite.Repair/ScanSaved', scan_saved_request, ScanSavedRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Repair/ScanSaved',
             scan_saved_request,
@@ -4774,7 +4775,7 @@ class RepairStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'SetStateResponse':
         if set_state_request.__class__ is not SetStateRequest:
-            _orbit.check_request('/orbit.lite.Repair/SetState', set_state_request, SetStateRequest)
+            _stubs.check_request('/orbit.lite.Repair/SetState', set_state_request, SetStateRequest)
         return await self._unary_unary(
             '/orbit.lite.Repair/SetState',
             set_state_request,
@@ -4794,7 +4795,7 @@ class RepairStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[RepairProgress, None]':
         """These two take one commit for some hundred actors, and stop when the caller leaves. Asking again does the rest."""
         if delete_actors_request.__class__ is not DeleteActorsRequest:
-            _orbit.check_request('/orbit.lite.Repair/DeleteActors', delete_actors_request, DeleteActorsRequest)
+            _stubs.check_request('/orbit.lite.Repair/DeleteActors', delete_actors_request, DeleteActorsRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Repair/DeleteActors',
             delete_actors_request,
@@ -4816,7 +4817,7 @@ class RepairStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> '_typing.AsyncGenerator[RepairProgress, None]':
         if rename_type_request.__class__ is not RenameTypeRequest:
-            _orbit.check_request('/orbit.lite.Repair/RenameType', rename_type_request, RenameTypeRequest)
+            _stubs.check_request('/orbit.lite.Repair/RenameType', rename_type_request, RenameTypeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Repair/RenameType',
             rename_type_request,
@@ -5178,7 +5179,7 @@ class RunsStub(_orbit.ServiceStub):
     ) -> 'ListRunsResponse':
         """Returns one page, ordered by actor and id. While it has a cursor, ask again with that as `after`."""
         if list_runs_request.__class__ is not ListRunsRequest:
-            _orbit.check_request('/orbit.lite.Runs/ListRuns', list_runs_request, ListRunsRequest)
+            _stubs.check_request('/orbit.lite.Runs/ListRuns', list_runs_request, ListRunsRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ListRuns',
             list_runs_request,
@@ -5197,7 +5198,7 @@ class RunsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'GetRunResponse':
         if get_run_request.__class__ is not GetRunRequest:
-            _orbit.check_request('/orbit.lite.Runs/GetRun', get_run_request, GetRunRequest)
+            _stubs.check_request('/orbit.lite.Runs/GetRun', get_run_request, GetRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/GetRun',
             get_run_request,
@@ -5216,7 +5217,7 @@ class RunsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ChangeRunResponse':
         if change_run_request.__class__ is not ChangeRunRequest:
-            _orbit.check_request('/orbit.lite.Runs/ChangeRun', change_run_request, ChangeRunRequest)
+            _stubs.check_request('/orbit.lite.Runs/ChangeRun', change_run_request, ChangeRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ChangeRun',
             change_run_request,
@@ -5235,7 +5236,7 @@ class RunsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ChangeRunResponse':
         if repair_run_request.__class__ is not RepairRunRequest:
-            _orbit.check_request('/orbit.lite.Runs/RepairRun', repair_run_request, RepairRunRequest)
+            _stubs.check_request('/orbit.lite.Runs/RepairRun', repair_run_request, RepairRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/RepairRun',
             repair_run_request,
@@ -5255,7 +5256,7 @@ class RunsStub(_orbit.ServiceStub):
     ) -> 'StartRunResponse':
         """Launches a run, and answers once it is saved. Any caller may, if the rules let it call the workflow."""
         if start_run_request.__class__ is not StartRunRequest:
-            _orbit.check_request('/orbit.lite.Runs/StartRun', start_run_request, StartRunRequest)
+            _stubs.check_request('/orbit.lite.Runs/StartRun', start_run_request, StartRunRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/StartRun',
             start_run_request,
@@ -5275,7 +5276,7 @@ class RunsStub(_orbit.ServiceStub):
     ) -> 'CountPausedRunsResponse':
         """Counts up to 10,000 paused runs and as many failed ones, and reads no others."""
         if count_paused_runs_request.__class__ is not CountPausedRunsRequest:
-            _orbit.check_request('/orbit.lite.Runs/CountPausedRuns', count_paused_runs_request, CountPausedRunsRequest)
+            _stubs.check_request('/orbit.lite.Runs/CountPausedRuns', count_paused_runs_request, CountPausedRunsRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/CountPausedRuns',
             count_paused_runs_request,
@@ -5294,7 +5295,7 @@ class RunsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ListQueuesResponse':
         if list_queues_request.__class__ is not ListQueuesRequest:
-            _orbit.check_request('/orbit.lite.Runs/ListQueues', list_queues_request, ListQueuesRequest)
+            _stubs.check_request('/orbit.lite.Runs/ListQueues', list_queues_request, ListQueuesRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ListQueues',
             list_queues_request,
@@ -5314,7 +5315,7 @@ class RunsStub(_orbit.ServiceStub):
     ) -> 'ChangeRunResponse':
         """Pauses or resumes a queue. A paused one takes runs, and lets none begin."""
         if change_queue_request.__class__ is not ChangeQueueRequest:
-            _orbit.check_request('/orbit.lite.Runs/ChangeQueue', change_queue_request, ChangeQueueRequest)
+            _stubs.check_request('/orbit.lite.Runs/ChangeQueue', change_queue_request, ChangeQueueRequest)
         return await self._unary_unary(
             '/orbit.lite.Runs/ChangeQueue',
             change_queue_request,
@@ -5548,7 +5549,7 @@ class ShardsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ShardDescription':
         if describe_shard_request.__class__ is not DescribeShardRequest:
-            _orbit.check_request('/orbit.lite.Shards/Describe', describe_shard_request, DescribeShardRequest)
+            _stubs.check_request('/orbit.lite.Shards/Describe', describe_shard_request, DescribeShardRequest)
         return await self._unary_unary(
             '/orbit.lite.Shards/Describe',
             describe_shard_request,
@@ -5660,7 +5661,7 @@ class StepsStub(_orbit.ServiceStub):
     ) -> 'StepReport':
         """Says what has become of an attempt at a step."""
         if step_question.__class__ is not StepQuestion:
-            _orbit.check_request('/orbit.lite.Steps/AwaitStep', step_question, StepQuestion)
+            _stubs.check_request('/orbit.lite.Steps/AwaitStep', step_question, StepQuestion)
         return await self._unary_unary(
             '/orbit.lite.Steps/AwaitStep',
             step_question,
@@ -5745,7 +5746,7 @@ class SubscriptionsStub(_orbit.ServiceStub):
     ) -> '_typing.AsyncGenerator[SubscriptionUpdate, None]':
         """Sends the result of a read-only method, now and whenever it changes."""
         if subscribe_request.__class__ is not SubscribeRequest:
-            _orbit.check_request('/orbit.lite.Subscriptions/Watch', subscribe_request, SubscribeRequest)
+            _stubs.check_request('/orbit.lite.Subscriptions/Watch', subscribe_request, SubscribeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Subscriptions/Watch',
             subscribe_request,
@@ -5770,7 +5771,7 @@ class SubscriptionsStub(_orbit.ServiceStub):
         with the "orbit-code" ORB-1360 mean that the cursor has expired.
         """
         if subscribe_request.__class__ is not SubscribeRequest:
-            _orbit.check_request('/orbit.lite.Subscriptions/Events', subscribe_request, SubscribeRequest)
+            _stubs.check_request('/orbit.lite.Subscriptions/Events', subscribe_request, SubscribeRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Subscriptions/Events',
             subscribe_request,
@@ -6066,7 +6067,7 @@ class TransactionsStub(_orbit.ServiceStub):
         Then it undoes those that go on.
         """
         if attend_request.__class__ is not AttendRequest:
-            _orbit.check_request('/orbit.lite.Transactions/Attend', attend_request, AttendRequest)
+            _stubs.check_request('/orbit.lite.Transactions/Attend', attend_request, AttendRequest)
         _replies = self._unary_stream(
             '/orbit.lite.Transactions/Attend',
             attend_request,
@@ -6091,7 +6092,7 @@ class TransactionsStub(_orbit.ServiceStub):
         caller has named need it.
         """
         if begin_request.__class__ is not BeginRequest:
-            _orbit.check_request('/orbit.lite.Transactions/Begin', begin_request, BeginRequest)
+            _stubs.check_request('/orbit.lite.Transactions/Begin', begin_request, BeginRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Begin',
             begin_request,
@@ -6111,7 +6112,7 @@ class TransactionsStub(_orbit.ServiceStub):
     ) -> 'TransactedResult':
         """Calls an actor within an attempt. The first call begins the attempt."""
         if transacted_call.__class__ is not TransactedCall:
-            _orbit.check_request('/orbit.lite.Transactions/Invoke', transacted_call, TransactedCall)
+            _stubs.check_request('/orbit.lite.Transactions/Invoke', transacted_call, TransactedCall)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Invoke',
             transacted_call,
@@ -6131,7 +6132,7 @@ class TransactionsStub(_orbit.ServiceStub):
     ) -> 'TransactionOutcome':
         """Begins or ends a transaction with an id of its own inside an attempt. If the id has committed, nothing begins."""
         if nest_request.__class__ is not NestRequest:
-            _orbit.check_request('/orbit.lite.Transactions/Nest', nest_request, NestRequest)
+            _stubs.check_request('/orbit.lite.Transactions/Nest', nest_request, NestRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Nest',
             nest_request,
@@ -6150,7 +6151,7 @@ class TransactionsStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionOutcome':
         if commit_request.__class__ is not CommitRequest:
-            _orbit.check_request('/orbit.lite.Transactions/Commit', commit_request, CommitRequest)
+            _stubs.check_request('/orbit.lite.Transactions/Commit', commit_request, CommitRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Commit',
             commit_request,
@@ -6172,7 +6173,7 @@ class TransactionsStub(_orbit.ServiceStub):
         function must run again.
         """
         if roll_back_request.__class__ is not RollBackRequest:
-            _orbit.check_request('/orbit.lite.Transactions/RollBack', roll_back_request, RollBackRequest)
+            _stubs.check_request('/orbit.lite.Transactions/RollBack', roll_back_request, RollBackRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/RollBack',
             roll_back_request,
@@ -6192,7 +6193,7 @@ class TransactionsStub(_orbit.ServiceStub):
     ) -> 'TransactionOutcome':
         """Returns how a transaction ended. One that has not committed by now is aborted, and never will."""
         if settle_request.__class__ is not SettleRequest:
-            _orbit.check_request('/orbit.lite.Transactions/Settle', settle_request, SettleRequest)
+            _stubs.check_request('/orbit.lite.Transactions/Settle', settle_request, SettleRequest)
         return await self._unary_unary(
             '/orbit.lite.Transactions/Settle',
             settle_request,
@@ -6359,7 +6360,7 @@ class TransactionPeerStub(_orbit.ServiceStub):
     ) -> 'TransactedResult':
         """Calls an actor of this node, and locks it until the transaction ends."""
         if transacted_call.__class__ is not TransactedCall:
-            _orbit.check_request('/orbit.lite.TransactionPeer/TakePart', transacted_call, TransactedCall)
+            _stubs.check_request('/orbit.lite.TransactionPeer/TakePart', transacted_call, TransactedCall)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/TakePart',
             transacted_call,
@@ -6379,7 +6380,7 @@ class TransactionPeerStub(_orbit.ServiceStub):
     ) -> 'AskResponse':
         """Asks the coordinator how far an attempt is."""
         if ask_request.__class__ is not AskRequest:
-            _orbit.check_request('/orbit.lite.TransactionPeer/Ask', ask_request, AskRequest)
+            _stubs.check_request('/orbit.lite.TransactionPeer/Ask', ask_request, AskRequest)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Ask',
             ask_request,
@@ -6399,7 +6400,7 @@ class TransactionPeerStub(_orbit.ServiceStub):
     ) -> 'ReleaseResponse':
         """Undoes what an attempt did to the actors of this node, and ends its locks."""
         if transaction_context.__class__ is not TransactionContext:
-            _orbit.check_request('/orbit.lite.TransactionPeer/Release', transaction_context, TransactionContext)
+            _stubs.check_request('/orbit.lite.TransactionPeer/Release', transaction_context, TransactionContext)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Release',
             transaction_context,
@@ -6419,7 +6420,7 @@ class TransactionPeerStub(_orbit.ServiceStub):
     ) -> 'FinishResponse':
         """Says that an attempt has committed, and ends its locks. Only where nodes do not learn that from a replicated log."""
         if finish_request.__class__ is not FinishRequest:
-            _orbit.check_request('/orbit.lite.TransactionPeer/Finish', finish_request, FinishRequest)
+            _stubs.check_request('/orbit.lite.TransactionPeer/Finish', finish_request, FinishRequest)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Finish',
             finish_request,
@@ -6439,7 +6440,7 @@ class TransactionPeerStub(_orbit.ServiceStub):
     ) -> 'FollowResponse':
         """Goes on with the search for calls that wait for each other in a circle."""
         if follow_request.__class__ is not FollowRequest:
-            _orbit.check_request('/orbit.lite.TransactionPeer/Follow', follow_request, FollowRequest)
+            _stubs.check_request('/orbit.lite.TransactionPeer/Follow', follow_request, FollowRequest)
         return await self._unary_unary(
             '/orbit.lite.TransactionPeer/Follow',
             follow_request,

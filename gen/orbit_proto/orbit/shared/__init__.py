@@ -13,6 +13,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
 
@@ -84,7 +85,7 @@ class ConnectionServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'ConnectionInfoResponseProto':
         if connection_info_request_proto.__class__ is not ConnectionInfoRequestProto:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.shared.ConnectionService/GetConnectionInfo',
                 connection_info_request_proto,
                 ConnectionInfoRequestProto,
@@ -185,7 +186,7 @@ class HealthServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthCheckResponse':
         if health_check_request.__class__ is not HealthCheckRequest:
-            _orbit.check_request('/orbit.shared.HealthService/Check', health_check_request, HealthCheckRequest)
+            _stubs.check_request('/orbit.shared.HealthService/Check', health_check_request, HealthCheckRequest)
         return await self._unary_unary(
             '/orbit.shared.HealthService/Check',
             health_check_request,
@@ -204,7 +205,7 @@ class HealthServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> '_typing.AsyncGenerator[HealthCheckResponse, None]':
         if health_check_request.__class__ is not HealthCheckRequest:
-            _orbit.check_request('/orbit.shared.HealthService/Watch', health_check_request, HealthCheckRequest)
+            _stubs.check_request('/orbit.shared.HealthService/Watch', health_check_request, HealthCheckRequest)
         _replies = self._unary_stream(
             '/orbit.shared.HealthService/Watch',
             health_check_request,

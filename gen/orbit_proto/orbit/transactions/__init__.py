@@ -7,6 +7,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
 
@@ -201,7 +202,7 @@ class TransactionServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionMessageResponse':
         if transaction_message_request.__class__ is not TransactionMessageRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.transactions.TransactionService/SendTransactionMessage',
                 transaction_message_request,
                 TransactionMessageRequest,
@@ -224,7 +225,7 @@ class TransactionServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'BroadcastMessageResponse':
         if broadcast_message_request.__class__ is not BroadcastMessageRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.transactions.TransactionService/BroadcastTransactionMessage',
                 broadcast_message_request,
                 BroadcastMessageRequest,
@@ -247,7 +248,7 @@ class TransactionServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthCheckResponse':
         if health_check_request.__class__ is not HealthCheckRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.transactions.TransactionService/TransactionHealthCheck',
                 health_check_request,
                 HealthCheckRequest,
@@ -270,7 +271,7 @@ class TransactionServiceStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'TransactionStatusResponse':
         if transaction_status_request.__class__ is not TransactionStatusRequest:
-            _orbit.check_request(
+            _stubs.check_request(
                 '/orbit.transactions.TransactionService/GetTransactionStatus',
                 transaction_status_request,
                 TransactionStatusRequest,

@@ -8,6 +8,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
 
@@ -52,7 +53,7 @@ class HealthStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthCheckResponse':
         if health_check_request.__class__ is not HealthCheckRequest:
-            _orbit.check_request('/grpc.health.v1.Health/Check', health_check_request, HealthCheckRequest)
+            _stubs.check_request('/grpc.health.v1.Health/Check', health_check_request, HealthCheckRequest)
         return await self._unary_unary(
             '/grpc.health.v1.Health/Check',
             health_check_request,
@@ -71,7 +72,7 @@ class HealthStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'HealthListResponse':
         if health_list_request.__class__ is not HealthListRequest:
-            _orbit.check_request('/grpc.health.v1.Health/List', health_list_request, HealthListRequest)
+            _stubs.check_request('/grpc.health.v1.Health/List', health_list_request, HealthListRequest)
         return await self._unary_unary(
             '/grpc.health.v1.Health/List',
             health_list_request,
@@ -90,7 +91,7 @@ class HealthStub(_orbit.ServiceStub):
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> '_typing.AsyncGenerator[HealthCheckResponse, None]':
         if health_check_request.__class__ is not HealthCheckRequest:
-            _orbit.check_request('/grpc.health.v1.Health/Watch', health_check_request, HealthCheckRequest)
+            _stubs.check_request('/grpc.health.v1.Health/Watch', health_check_request, HealthCheckRequest)
         _replies = self._unary_stream(
             '/grpc.health.v1.Health/Watch',
             health_check_request,
