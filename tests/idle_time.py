@@ -17,7 +17,10 @@ TURN = 1e-5
 
 @contextmanager
 def idle_time(speed=1):
-    """Use this clock during the block. With a `speed` of 20, a wait of a second really takes 50 ms."""
+    """Use this clock during the block. With a `speed` of 20, a wait of a second really takes 50 ms.
+
+    Yields a function that lets seconds pass at once, as code that blocks the loop would.
+    """
     real_clock, real_select = time.monotonic, selectors.DefaultSelector.select
     thread = threading.current_thread()
     now = real_clock()
@@ -34,10 +37,14 @@ def idle_time(speed=1):
         now += TURN if events or not timeout else timeout
         return events
 
+    def block(seconds):
+        nonlocal now
+        now += seconds
+
     set_clock(clock)
     try:
         with patch.object(selectors.DefaultSelector, "select", select):
-            yield
+            yield block
     finally:
         is_active = False
         set_clock(real_clock)

@@ -132,26 +132,30 @@ class Budgets:
         """Charge the peer for a stream that it reset before we answered."""
         self._refill()
         if not self._resets.take(now):
-            raise _calm("streams are opened and reset at once, again and again", b"too_many_resets")
+            raise _calm(
+                "streams are opened and reset at once, again and again (reset_rate, reset_burst)", b"too_many_resets"
+            )
 
     def fault(self, now: float) -> None:
         """Charge the peer for a stream that we had to reset, because the peer broke a rule on it."""
         self._refill()
         self._faults = self._faults or _Bucket(self._config.reset_burst, self._config.fault_rate)
         if not self._faults.take(now):
-            raise _calm("streams break the protocol again and again", b"too_many_resets")
+            raise _calm("streams break the protocol again and again (fault_rate)", b"too_many_resets")
 
     def refuse(self) -> None:
         """Charge the peer for a stream that it opened above the limit of concurrent streams."""
         self._refill()
         self.refused += 1
         if self.refused > _REFUSED:
-            raise _calm("streams are opened above the limit again and again", b"too_many_streams")
+            raise _calm(
+                "streams are opened above the limit again and again (max_concurrent_streams)", b"too_many_streams"
+            )
 
     def settings(self, now: float) -> None:
         """Charge the peer for a SETTINGS frame."""
         if not self._settings.take(now):
-            raise _calm("too many SETTINGS frames", b"too_many_settings")
+            raise _calm("too many SETTINGS frames (settings_burst)", b"too_many_settings")
 
     def ping(self, now: float, *, has_streams: bool) -> None:
         """Count a PING against the peer if it comes too soon after the peer's previous PING.
@@ -166,7 +170,7 @@ class Budgets:
         if self._last_ping is not None and now - self._last_ping < shortest:
             self._strikes += 1
             if self._strikes > config.ping_strikes:
-                raise _calm("PINGs come too often", b"too_many_pings")
+                raise _calm("PINGs come too often (ping_interval, ping_interval_with_streams)", b"too_many_pings")
         self._last_ping = now
 
     def late(self, size: int) -> None:
@@ -183,7 +187,7 @@ class Budgets:
         """Charge the peer for a frame that has no content and does not end its stream."""
         self.empty_frames += 1
         if self.empty_frames > self._config.max_empty_frames:
-            raise _calm("too many empty frames", b"too_many_data_frames")
+            raise _calm("too many empty frames (max_empty_frames)", b"too_many_data_frames")
 
     def update(self) -> None:
         """Charge the peer for a WINDOW_UPDATE or PRIORITY frame."""

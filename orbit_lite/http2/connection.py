@@ -676,7 +676,11 @@ class Connection:
         """
         self.answers += 1
         if self.answers > self.config.max_queued_answers:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "the peer does not read our answers", b"too_many_pings")
+            raise ConnectionFault(
+                ErrorCode.ENHANCE_YOUR_CALM,
+                "the peer does not read our answers (max_queued_answers)",
+                b"too_many_pings",
+            )
         self._out += frame
 
     def widen_windows(self, window: int) -> None:

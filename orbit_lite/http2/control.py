@@ -68,7 +68,9 @@ def _read_settings(h2: Connection, events: list[Event], stream_id: int, flags: i
     if len(payload) % 6:
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS of {len(payload)} bytes")
     if len(payload) // 6 > h2.config.max_settings:
-        raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many settings in a frame", b"too_many_settings")
+        raise ConnectionFault(
+            ErrorCode.ENHANCE_YOUR_CALM, "too many settings in a frame (max_settings)", b"too_many_settings"
+        )
     h2.budgets.settings(h2.now)
     peer = h2.peer
     for name, value in names.read_settings(payload, from_server=h2.is_client):

@@ -278,7 +278,9 @@ class HeaderDecoder:
         try:
             fields = reader.decode(data)
         except ListTooLarge as error:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, str(error), b"header_list_too_large") from error
+            raise ConnectionFault(
+                ErrorCode.ENHANCE_YOUR_CALM, f"{error} (max_header_list_size)", b"header_list_too_large"
+            ) from error
         except HpackFault as error:
             raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"header block: {error}") from error
         block = self._block(fields)

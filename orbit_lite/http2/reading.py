@@ -141,11 +141,17 @@ class FrameReader:
         if not h2.is_ready:
             self._fail(ConnectionFault(ErrorCode.PROTOCOL_ERROR, "no HTTP/2 preface came in time"))
         elif self._block is not None and self._block_since + h2.config.header_timeout <= now:
-            self._fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a header block was not completed in time"))
+            self._fail(
+                ConnectionFault(
+                    ErrorCode.ENHANCE_YOUR_CALM, "a header block was not completed in time (header_timeout)"
+                )
+            )
         elif h2.settings_sent is not None and h2.settings_sent + h2.config.settings_timeout <= now:
             self._fail(ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "our SETTINGS were not acknowledged in time"))
         else:
-            self._fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a frame was not completed in time"))
+            self._fail(
+                ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a frame was not completed in time (frame_timeout)")
+            )
         return self._events
 
     # ---------------------------------------------------------------- receiving
@@ -524,7 +530,11 @@ class FrameReader:
         self._block.append(payload)
         self._block_size += len(payload)
         if len(self._block) > h2.config.max_continuations + 1 or self._block_size > 2 * h2.config.max_header_list_size:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "header block too long", b"too_many_continuations")
+            raise ConnectionFault(
+                ErrorCode.ENHANCE_YOUR_CALM,
+                "header block too long (max_continuations, max_header_list_size)",
+                b"too_many_continuations",
+            )
         if flags & END_HEADERS:
             block, self._block = b"".join(self._block), None
             self._head(stream_id, self._block_flags, block)

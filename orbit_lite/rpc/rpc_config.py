@@ -32,7 +32,7 @@ from orbit_lite.config import (
     whole,
 )
 from orbit_lite.errors import ConfigurationError, Status
-from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.http2.http2_config import DefaultLimit, Http2Config
 from orbit_lite.rpc.wire.compression import HAS_GZIP
 
 __all__ = ["BreakerConfig", "PoolConfig", "RetryConfig", "ServerConfig", "TransportConfig"]
@@ -76,8 +76,9 @@ class TransportConfig(Config):
     """Maximum connections that a pool opens to one endpoint. The pool opens a further connection only when all open
     connections are full."""
 
-    connect_timeout: _Seconds = seconds(5.0, 0.001, 3600.0)
-    """Time for name resolution, TCP and TLS of one connection."""
+    connect_timeout: _Seconds = seconds(DefaultValue(5.0), 0.001, 3600.0)
+    """Time for name resolution, TCP and TLS of one connection. If you set none, a `Channel` waits 20 s for a silent
+    server to which its old connection is still open."""
 
     request_timeout: _Seconds = seconds(30.0, 0.001)
     """Time limit of a unary call, all attempts included, if the caller sets none. Actor calls use `invocation_timeout`
@@ -287,9 +288,10 @@ class ServerConfig(Config):
     handshake_timeout: _Seconds = seconds(10.0, 0.1, 3600.0)
     """Time for the TLS handshake, and again for the HTTP/2 preface."""
 
-    max_handshakes: int = whole(200, 1, 10_000_000)
+    max_handshakes: int = whole(DefaultLimit(2000), 1, 10_000_000)
     """Maximum TLS handshakes at a time. Above this, the server picks the host with the most handshakes, and drops that
-    host's oldest handshake."""
+    host's oldest handshake. 2,000 handshakes take about 130 MB, and 600 MB if each peer sends an oversized greeting. If
+    you set none, handshakes beyond 200 may use only the files that are left for connections."""
 
     keep_alive_interval: _OptionalSeconds = seconds(7200.0, SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection; None = never (gRFC A9)."""
@@ -323,9 +325,10 @@ class ServerConfig(Config):
     this, the largest stream on the connection that holds most fails with RESOURCE_EXHAUSTED (CVE-2019-9511). Large
     messages may exceed it while their connections make progress."""
 
-    max_queue_time: _OptionalSeconds = seconds(1.0, 0.001, 3600.0, none="off")
+    max_queue_time: _OptionalSeconds = seconds(DefaultValue(1.0), 0.001, 3600.0, none="off")
     """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the
-    late calls. It never refuses calls of Raft, health checks, transactions or operators."""
+    late calls. It never refuses calls of Raft, health checks, transactions or operators. If you set none, it refuses
+    only actor calls, and calls that have also waited for a quarter of their timeout."""
 
     report_load: bool = flag(False)
     """Report calls, errors and CPU time per second to clients, for their `weighted` policy (ORCA, gRFC A51)."""

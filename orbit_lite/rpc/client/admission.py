@@ -40,9 +40,14 @@ _LAST_RESORT = 1e-9
 
 
 class Admission:
-    """Decides whether a call to the endpoint at `url` may begin, by a circuit breaker and a concurrency limit."""
+    """Decides whether a call to the endpoint at `url` may begin, by a circuit breaker and a concurrency limit.
 
-    def __init__(self, url: str, config: BreakerConfig) -> None:
+    Args:
+        bounds_line: whether to refuse a call at once if `LONGEST_LINE` calls wait.
+    """
+
+    def __init__(self, url: str, config: BreakerConfig, *, bounds_line: bool = True) -> None:
+        self._bounds_line = bounds_line
         self.config = config
         self.breaker = Breaker(config)
         self.limit = ConcurrencyLimit(config.latency_tolerance)
@@ -91,7 +96,7 @@ class Admission:
         if not is_unary or self._has_room(now):
             self.limit.in_flight += is_unary
             return
-        if len(self.line) >= LONGEST_LINE:
+        if self._bounds_line and len(self.line) >= LONGEST_LINE:
             self._refused["limit"] += 1
             raise OverloadedError(f"the server is overloaded, and {len(self.line)} calls wait for it", peer=self._url)
         try:
@@ -100,7 +105,9 @@ class Admission:
         except TimeoutError:
             self._refused["limit"] += 1
             problem = f"the server is overloaded: it gets {self.limit.value:.0f} calls at a time, and this one waited"
-            raise LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn", peer=self._url) from None
+            refusal = LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn", peer=self._url)
+            refusal._has_waited_in_line = True
+            raise refusal from None
 
     async def _wait(self) -> None:
         place = cancel_before_close(asyncio.get_running_loop().create_future())

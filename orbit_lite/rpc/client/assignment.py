@@ -42,7 +42,7 @@ __all__ = ["MAX_WAITING", "Assignment", "Postponed", "Slot", "Waiter"]
 
 #: Jitter of the maximum age, as a fraction: connections opened together must not end together (gRFC A9).
 AGE_JITTER = 0.1
-#: Most calls that may wait for one endpoint.
+#: The length of a long line for one endpoint. A node refuses further calls, and other pools limit their wait.
 MAX_WAITING = 10_000
 #: More calls than a connection ever has.
 _MANY = 1_000_000_000
@@ -101,7 +101,7 @@ class Assignment:
 
     config: PoolConfig
     max_connections: int
-    max_waiting: int = MAX_WAITING
+    max_waiting: float = MAX_WAITING
     slots: list[Slot] = field(default_factory=list)
     waiting: OrderedDict[Waiter, None] = field(default_factory=OrderedDict)
     granted: list[Waiter] = field(default_factory=list)
@@ -152,7 +152,7 @@ class Assignment:
         if delay > patience and not any(self._usable(now)):
             return Postponed(delay)
         if len(self.waiting) >= self.max_waiting:
-            raise OverloadedError(f"{len(self.waiting)} calls wait for a connection")
+            raise OverloadedError(f"{len(self.waiting)} calls wait for a connection (max_connections_per_endpoint)")
         waiter = Waiter(avoid)
         self.waiting[waiter] = None
         return waiter
@@ -242,7 +242,7 @@ class Assignment:
         retires = now + self.config.max_age * (1.0 + AGE_JITTER * (2.0 * draw - 1.0))
         slot = Slot(connection, self.redial.opened(now, draw), retires, last_used=now, opened_at=now)
         self.slots.append(slot)
-        self.changed()
+        self._sweep(now)  # if the server has closed it already, that delays the next dial
         self._grant(now)
         return slot
 
@@ -301,6 +301,11 @@ class Assignment:
     def open_connections(self) -> int:
         """Number of open connections, including retiring ones."""
         return sum(not slot.connection.has_left for slot in self.slots)
+
+    def is_full(self, now: float) -> bool:
+        """Return whether there are connections for new calls, and each has as many calls as its peer allows."""
+        usable = list(self._usable(now))
+        return bool(usable) and all(slot.calls >= self._hard_limit(slot) for slot in usable)
 
     @property
     def open_calls(self) -> int:

@@ -123,6 +123,8 @@ class ConnectionPool:
         #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
         self._on_quiet: Callable[[str], None] = lambda _: None
         self._load = budget_of(self.config)
+        #: Whether calls that find a long line are refused at once. A node needs that bound on its memory.
+        self._bounds_lines = False
         #: Returns metadata for all calls to an endpoint. Its second argument is whether the endpoint is new here.
         self._metadata_for: Callable[[Endpoint, bool], Metadata] = lambda _, __: NOTHING
         self._breaker = breaker or BreakerConfig()
@@ -174,6 +176,7 @@ class ConnectionPool:
             proxy=shown.proxy,
         )
         channel.dialer.load = self._load
+        channel.dialer.patience = channel.config.connect_timeout  # a pool's users have other servers
         self._reserved.add(channel)
         return channel
 
@@ -184,6 +187,7 @@ class ConnectionPool:
             streams = self._streams = ConnectionPool(config, pool=self.pool_config, breaker=self._breaker, proxy=False)
             streams.credentials, streams.is_closed = self.credentials, self.is_closed
             streams._load = self._load
+            streams._bounds_lines = self._bounds_lines
             streams._on_quiet = self._on_quiet
             streams._metadata_for = self._metadata_for
         return self._streams
@@ -293,6 +297,7 @@ class ConnectionPool:
                 breaker=self._breaker,
                 interceptors=self._interceptors,
                 tracing=self.tracing,
+                bounds_lines=self._bounds_lines,
             )
             known.on_wanted = self._wanted
             known.dialer.load = self._load

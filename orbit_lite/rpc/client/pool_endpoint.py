@@ -24,12 +24,13 @@ from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES, RetryRules
 from orbit_lite.rpc.client.admission import Admission
-from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
+from orbit_lite.rpc.client.assignment import MAX_WAITING, Assignment, Postponed, Slot, Waiter
 from orbit_lite.rpc.client.breaker import BreakerState
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, has_budget, throttling_of
 from orbit_lite.rpc.client.target import Target
+from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
@@ -116,6 +117,10 @@ class PoolEndpoint:
     """Manages a pool's connections to one endpoint, and keeps the statistics of the calls to that endpoint.
 
     The statistics are kept when connections close.
+
+    Args:
+        bounds_lines: whether to refuse a call at once if it finds a long line. Otherwise the call waits for at most
+            half of its time.
     """
 
     def __init__(
@@ -129,10 +134,11 @@ class PoolEndpoint:
         breaker: BreakerConfig,
         interceptors: Sequence[Interceptor] = (),
         tracing: CallTracing | None = None,
+        bounds_lines: bool = False,
     ) -> None:
         self.endpoint = endpoint
         self.config = config
-        self.admission = Admission(endpoint.url, breaker)
+        self.admission = Admission(endpoint.url, breaker, bounds_line=bounds_lines)
         self.share = self.admission.share
         self.observers: list[Observer] = []
         #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
@@ -152,7 +158,9 @@ class PoolEndpoint:
         self.retry_log = LogLimit(LOGGED_RETRIES)
         #: When the last dial that has failed began, in monotonic seconds.
         self.failed_dial_began = -inf
-        self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint)
+        self._warnings = LogLimit()
+        max_waiting = MAX_WAITING if bounds_lines else inf
+        self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint, max_waiting)
         self.latency: float | None = None
         """Moving average in seconds; None before the first sample."""
         #: The unary calls, by method.
@@ -210,7 +218,8 @@ class PoolEndpoint:
 
         Args:
             avoid: the connection on which the call has failed before. It is used only if there is no other.
-            deadline: the call's deadline. It serves only to fail early: if no connection is usable, and the backoff
+            deadline: the call's deadline. It serves only to fail early, as in a long line:
+                if no connection is usable, and the backoff
                 delays the next dial beyond the deadline, ConnectError is raised at once. This method does not time
                 out at the deadline, so the caller must enforce it.
         """
@@ -232,6 +241,8 @@ class PoolEndpoint:
             raise error.at(peer=self.endpoint.url) from None
         if isinstance(verdict, Waiter):
             try:
+                if len(self.assignment.waiting) > MAX_WAITING:
+                    return await self._wait_in_long_line(verdict, Deadline.min(deadline, current_deadline()))
                 return await self._wait(verdict)
             except ConnectError as error:
                 error._redial_wait = max(0.0, self.failed_dial_began - now)
@@ -241,6 +252,27 @@ class PoolEndpoint:
             problem = f"{self._last_failure}; next attempt in {verdict.delay:.1f} s"
             raise ConnectError(problem, peer=self.endpoint.url)
         return verdict
+
+    async def _wait_in_long_line(self, waiter: Waiter, deadline: Deadline | None) -> Slot:
+        """Wait for at most half of the call's time, so that an overloaded server gets calls that it can answer."""
+        try:
+            async with asyncio.timeout(None if deadline is None else deadline.remaining() / 2):
+                return await self._wait(waiter)
+        except TimeoutError:
+            problem = f"the call waited behind {MAX_WAITING} others for half of its timeout"
+            refusal = OverloadedError(f"{problem} (max_connections_per_endpoint)", peer=self.endpoint.url)
+            refusal._has_waited_in_line = True
+            raise refusal from None
+
+    def explain_wait(self) -> str:
+        """Return the limit that has kept an expired call from being sent, and warn of it. Else return ""."""
+        now = monotonic()
+        if not self.assignment.is_full(now):
+            return ""
+        limit = "all connections are full (max_connections_per_endpoint, and the server's max_concurrent_streams)"
+        if self._warnings.allows(now):  # grpcio's interface shows no text for an expired call
+            log.warning("calls to %s expire while they wait for a free stream: %s", self.endpoint.url, limit)
+        return limit
 
     async def _wait(self, waiter: Waiter) -> Slot:
         granted = self._line[waiter] = cancel_before_close(asyncio.get_running_loop().create_future())
@@ -355,6 +387,9 @@ class PoolEndpoint:
         loop = self.dialer.claim.loop
         try:
             connection = await self.dialer.dial(self._left)
+            if connection.has_left and self.assignment.redial.failures:  # the first may be a worker that just stops
+                problem = f"the server closed the connection at once: {connection.departure().reason}"
+                raise ConnectError(problem, peer=self.endpoint.url)
         except OrbitError as error:
             # Only the first failure in a row is a warning.
             level = logging.DEBUG if self.assignment.redial.failures or self.is_optional else logging.WARNING

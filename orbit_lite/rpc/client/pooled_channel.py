@@ -341,6 +341,9 @@ class _PooledCaller:
             return await self.open_stream(headers, end=end)
         return await slot.connection.open_stream(headers, end=end)
 
+    def _explain_wait(self) -> str:
+        return self._endpoint.explain_wait()
+
     def _needs_admission(self, headers: Callable[[], Headers]) -> bool:
         if not self._endpoint.admission.is_active:
             return False

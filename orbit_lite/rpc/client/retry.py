@@ -307,6 +307,8 @@ class Retries:
             return 0.0
         if isinstance(error, BreakerOpen):
             return None
+        if error._has_waited_in_line:
+            return Withheld.DEADLINE
         self._failures += 1
         may_run_twice = self._idempotent if rule is None else error.code in rule.codes and not is_committed
         # A server that stops ends all its calls with UNAVAILABLE. Only the first one is free: all servers may say it.

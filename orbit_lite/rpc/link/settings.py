@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
 
 from orbit_lite.http2.fields import HeaderMemory
 from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.rpc.context import Peer
 
 __all__ = ["ConnectionSettings", "client_memory"]
 
@@ -24,6 +26,7 @@ class ConnectionSettings:
     stall_timeout: float | None = None  # how long a reply waits for a client that does not read
     receive_timeout: float | None = None  # how long an incomplete message may take, see `Intake`
     max_unsent: int | None = None  # see `Backlog`
+    on_limit: Callable[[Peer, str], None] | None = None  # told why a limit ends a connection or a stream
 
 
 @lru_cache(8)

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from contextvars import Context
-from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
@@ -17,11 +16,12 @@ from orbit_lite._runtime.internals import allow_pending, running_loop
 from orbit_lite.background import create_task
 from orbit_lite.errors import Executed, LoadShed, Status
 from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.method import is_health
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server._def_handlers import has_in_thread
 from orbit_lite.rpc.server.call import ServerCall
-from orbit_lite.rpc.server.queueing import _WARNINGS, QueueWatch
+from orbit_lite.rpc.server.queueing import QueueWatch
 from orbit_lite.rpc.server.routes import Route
 from orbit_lite.rpc.wire.errors import CODE_METADATA
 from orbit_lite.rpc.wire.overload import is_critical, shed_reply
@@ -49,7 +49,7 @@ class ServerThreads:
         self._queue = queue
         self._pools: dict[str, ThreadPool] = {}
         self._watch: asyncio.Task[None] | None = None
-        self._warned_at = -inf
+        self._warnings = LogLimit()
 
     @property
     def busy(self) -> int:
@@ -111,8 +111,7 @@ class ServerThreads:
 
     def _warn(self, text: str) -> None:
         now = monotonic()
-        if now - self._warned_at >= _WARNINGS:
-            self._warned_at = now
+        if self._warnings.allows(now):
             log.warning("overloaded: all %d threads (max_threads) are busy: %s", self.busy, text)
 
     # ---------------------------------------------------------------- stopping

@@ -83,7 +83,8 @@ class Intake:
                 return
             if not stream.is_held_up:
                 raise DeadlineExceeded(
-                    f"the request did not arrive in time: {missing or 'all'} bytes of a message are missing",
+                    f"the request did not arrive in time: {missing or 'all'} bytes of a message are missing "
+                    "(receive_timeout)",
                     executed=Executed.NO if self._is_unary else Executed.MAYBE,
                 )
             self._due_since = stream.loop.time()  # the client waits for us, so its timeout restarts

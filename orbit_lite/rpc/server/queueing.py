@@ -15,10 +15,13 @@ from math import inf
 
 from orbit_lite.errors import LoadShed
 from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.rpc_config import DefaultValue
 from orbit_lite.rpc.server.shedding import Shedder
 from orbit_lite.rpc.wire.errors import StatusReply
-from orbit_lite.rpc.wire.overload import is_critical, shed_reply
+from orbit_lite.rpc.wire.headers import RequestHead
+from orbit_lite.rpc.wire.overload import is_actor_call, is_critical, shed_reply
 
 __all__ = ["QueueWatch"]
 
@@ -27,8 +30,9 @@ log = logging.getLogger("orbit_lite.rpc")
 #: In multiples of the limit: the time between two ticks, the queue time from which every call is inspected, and for how
 #: long.
 _TICK, _NOTABLE, _ALERT = 0.1, 0.25, 3.0
-#: Seconds between two warnings.
-_WARNINGS = 10.0
+#: The part of its timeout for which a call may wait, unless the program has set a limit. A larger part would let an
+#: overloaded server work on more calls that then expire.
+_PATIENCE = 0.25
 
 
 class QueueWatch:
@@ -46,23 +50,29 @@ class QueueWatch:
         self._shedder = Shedder(inf if limit is None else limit)
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = inf
-        self._alert_until = self._warned_at = -inf
+        self._alert_until = -inf
+        self._warnings = LogLimit()
 
-    def inspect(self, stream: Stream, head: HeaderBlock) -> StatusReply | None:
+    def inspect(self, stream: Stream, head: HeaderBlock, request: RequestHead) -> StatusReply | None:
         """Decide whether a new call must be refused because of overload. Return the status to refuse it, or None."""
         now = stream.loop.time()
         arrived = min(stream.connection.last_received, self._tick_at)
         self.is_due = self._is_alert(now - arrived, now)
         if self._timer is None:
             self._arm(stream.loop, now)
-        if is_critical(head.fields) or self._shedder.admit(arrived, now):
+        if is_critical(head.fields) or self._shedder.admit(arrived, now, self._patience_of(request)):
             return None
         self.shed += 1
-        if now - self._warned_at >= _WARNINGS:
-            self._warned_at = now
+        if self._warnings.allows(now):
             text = "overloaded: shedding calls that wait longer than max_queue_time, %g s; %d so far"
             log.warning(text, self._shedder.limit, self.shed, extra={"code": LoadShed.orb_code})
         return shed_reply(now - arrived)
+
+    def _patience_of(self, request: RequestHead) -> float:
+        """Return the seconds before which a call is not shed. Shedding loses no actor call: its caller retries."""
+        if not isinstance(self._shedder.limit, DefaultValue) or is_actor_call(request.path):
+            return 0.0
+        return inf if request.timeout is None else _PATIENCE * request.timeout
 
     def _is_alert(self, waited: float, now: float) -> bool:
         if waited > _NOTABLE * self._shedder.limit:

@@ -35,6 +35,7 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import RequestsReceived, Run
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import closed
+from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.endpoint import split_address
 from orbit_lite.rpc.interceptors import Interceptor
@@ -187,6 +188,7 @@ class Server:
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
         self._threads = ServerThreads(self.config, self._routes, self.queue)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
+        self._listeners.handshakes.room = lambda: self._upkeep.room_for_handshakes(len(self._connections))
         self._connections: set[Connection] = set()
         self._make: Callable[[], Connection] | None = None
         self._calls: dict[asyncio.Task[None], ServerCall[Any, Any]] = {}
@@ -199,7 +201,8 @@ class Server:
         sees_each = self._interceptors or self._tracing or self._reporter or self._packed
         self._has_shortcuts = not sees_each and any(route.shortcut for route in self._routes.values())
         self._upkeep = Upkeep(self.config, most_files())
-        self._was_full = False
+        self._warnings_of_full = LogLimit()
+        self._warnings_of_limits = LogLimit()
         self._has_warned_of_alpn = False
         self._load = Load(self.config.max_waiting, "the server's max_waiting", self._evicted)
         self._crowded: set[tuple[Connection, str]] = set()  # see `_evicted`
@@ -310,6 +313,7 @@ class Server:
             keep_alive_timeout=config.keep_alive_timeout,
             tcp_keepalive=config.tcp_keepalive,
             stall_timeout=config.stall_timeout,
+            on_limit=self._warn_of_limit,
             receive_timeout=config.receive_timeout,
             max_unsent=config.max_unsent,
         )
@@ -336,13 +340,7 @@ class Server:
 
     def _started(self, connection: Connection) -> None:
         self._connections.add(connection)
-        if self._upkeep.make_room(self._connections, connection, len(self._connections)) and not self._was_full:
-            self._was_full = True
-            log.warning(
-                "%d connections are open, and this server takes no more: each new one closes an idle one. "
-                "Allow the process more open files (ulimit -n), or set max_connections",
-                self._upkeep.max_connections,
-            )
+        self._limit_connections(connection)
         if connection._lacks_alpn and not self._has_warned_of_alpn:
             self._has_warned_of_alpn = True
             log.warning(
@@ -350,14 +348,31 @@ class Server:
                 "set_alpn_protocols(['h2']) on its SSLContext. Further such clients are dropped without a warning",
                 connection.peer,
             )
-        if connection.peer.identity is not None and len(self._connections) > self._upkeep.max_own_connections:
-            self._upkeep.limit_owner(self._connections, connection)
         if self._look is None:
             self._look_again()
         if self._closing:  # the server closed during this connection's TLS handshake
             connection.close("the server was closed")
         elif self._draining:
             connection.go_away(final=False)
+
+    def _limit_connections(self, new: Connection) -> None:
+        upkeep = self._upkeep
+        count = len(self._connections)
+        problem = ""
+        if upkeep.make_room(self._connections, new, count):
+            problem = f"{upkeep.max_connections} connections are open, and this server takes no more"
+        if new.is_known and upkeep.is_crowded(count) and upkeep.limit_owner(self._connections, new):
+            problem = f"this server is almost full, and {new.peer.identity} has its share of the connections"
+        if problem and self._warnings_of_full.allows(new.made_at):
+            log.warning(
+                "%s: each new one closes an idle one, or is refused. "
+                "Allow the process more open files (ulimit -n), or set max_connections",
+                problem,
+            )
+
+    def _warn_of_limit(self, peer: Peer, reason: str) -> None:
+        if self._warnings_of_limits.allows(monotonic()):
+            log.warning("the client %s has exceeded a limit: %s", peer, reason)
 
     def _look_again(self) -> None:
         """Close idle and old connections, and repeat this while there are connections."""
@@ -414,7 +429,7 @@ class Server:
                 self._refuse_with(stream, StatusReply(Status.DEADLINE_EXCEEDED, "no time was given"))
             elif self._crowded and self._is_crowded(stream):
                 self._refuse_with(stream, _CROWDED, head.path)
-            elif self.queue.is_due and (shed := self.queue.inspect(stream, block)) is not None:
+            elif self.queue.is_due and (shed := self.queue.inspect(stream, block, head)) is not None:
                 self._refuse_with(stream, shed, head.path)
             else:
                 self._start(stream, head, self._routes[head.path])

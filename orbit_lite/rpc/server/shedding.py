@@ -2,7 +2,7 @@
 
 As in CoDel (RFC 8289), only a standing queue is overload; a burst or a pause is not. A call is shed if
 
-- it has waited longer than the limit,
+- it has waited longer than the limit, and longer than its own patience,
 - calls have done so repeatedly, at STRIKES moments that are at least one limit apart, and
 - at least AHEAD calls started while it waited. So one slow handler sheds nothing, and the server always makes progress.
 """
@@ -33,11 +33,12 @@ class Shedder:
         self._strikes = 0
         self._struck_at = self._late_at = -inf
 
-    def admit(self, arrived: float, now: float) -> bool:
+    def admit(self, arrived: float, now: float, patience: float = 0.0) -> bool:
         """Return True if a queued call may start now, and False if the overloaded server should refuse it.
 
         Args:
             arrived: when the call reached the server. Like `now`, this is in monotonic seconds.
+            patience: the seconds that this call may wait even under overload.
         """
         if now - arrived > self.limit:
             if arrived - self._late_at > _CLEAR * self.limit:
@@ -45,7 +46,7 @@ class Shedder:
             self._late_at = now
             if now - self._struck_at >= self.limit:
                 self._strikes, self._struck_at = self._strikes + 1, now
-            if self._strikes >= STRIKES and self._starts[0] >= arrived:
+            if self._strikes >= STRIKES and self._starts[0] >= arrived and now - arrived >= patience:
                 return False
         self._starts.append(now)
         return True

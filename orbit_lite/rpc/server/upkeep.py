@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from orbit_lite.http2.http2_config import DefaultLimit
 from orbit_lite.rpc.rpc_config import ServerConfig
 
 if TYPE_CHECKING:
@@ -22,10 +23,12 @@ AGE_JITTER = 0.1
 CERTIFIED_AGE = 3600.0
 #: Checks per shortest limit, so that each limit is accurate to a tenth.
 _LOOKS = 10
-#: The share of all connections that one identity may hold. Under contention it applies to a host, too.
+#: The share of all connections that one identity or host may hold under contention.
 SHARE = 4
 #: Most connections if nothing else limits them: at about 5 KB each they take 50 MB.
 MOST_CONNECTIONS = 10_000
+#: TLS handshakes that a server allows even if connections have all their files. These use the reserve of files.
+_FEWEST_HANDSHAKES = 200
 
 
 class Upkeep:
@@ -40,8 +43,22 @@ class Upkeep:
         self._config = config
         #: Most connections at once.
         self.max_connections = config.max_connections or affordable_connections(files)
-        #: The same for one identity.
+        #: The same for one identity, while the server `is_crowded`.
         self.max_own_connections = max(1, self.max_connections // SHARE)
+        self._affordable = affordable_connections(files)
+
+    def is_crowded(self, count: int) -> bool:
+        """Return whether `count` connections leave less than one share free."""
+        return self.max_connections - count < self.max_own_connections
+
+    def room_for_handshakes(self, count: int) -> int:
+        """Return how many TLS handshakes may be open beside `count` connections.
+
+        Each handshake holds a file. If silent sockets could take all files, the server would accept nobody.
+        """
+        if not isinstance(self._config.max_handshakes, DefaultLimit):
+            return self._config.max_handshakes
+        return max(_FEWEST_HANDSHAKES, self._affordable - count)
 
     @property
     def interval(self) -> float:
@@ -107,14 +124,17 @@ class Upkeep:
         _close_one(still_open, new, "too many connections")
         return True
 
-    def limit_owner(self, connections: Iterable[Connection], new: Connection) -> None:
+    def limit_owner(self, connections: Iterable[Connection], new: Connection) -> bool:
         """Enforce the limit on connections per peer, after the connection `new` was opened.
 
-        If the peer of `new` now has too many connections, close one of them. `make_room` describes how it is chosen.
+        If the peer of `new` now has too many connections, close one of them and return True. `make_room` describes
+        how it is chosen.
         """
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
-        if len(own) > self.max_own_connections:
-            _close_one(own, new, "this identity has too many connections")
+        if len(own) <= self.max_own_connections:
+            return False
+        _close_one(own, new, "this identity has too many connections")
+        return True
 
 
 def _close_one(connections: Iterable[Connection], new: Connection, reason: str) -> None:

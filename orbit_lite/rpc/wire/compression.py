@@ -64,7 +64,9 @@ def decompress(packed: bytes, max_size: int) -> Iterator[bytes]:
             size += len(piece)
             if size > max_size:
                 raise ResourceExhausted(
-                    f"received message is larger than the limit of {max_size} bytes when decompressed", retryable=False
+                    f"received message is larger than the limit of {max_size} bytes when decompressed "
+                    "(max_message_size)",
+                    retryable=False,
                 )
             if not piece and taken == len(packed) and not unpacker.eof:
                 raise Internal("received message is compressed and cut off")

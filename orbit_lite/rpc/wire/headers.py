@@ -68,7 +68,7 @@ DETAILS = "grpc-status-details-bin"
 _HEADS = 1024
 
 _NOT_RECENT: tuple[float, float, Headers] = (0.0, 0.0, ())
-_OVERSIZED = "the response's headers are too many or too large"
+_OVERSIZED = "the response's headers are too many or too large (a client takes 128 fields and 16 KiB)"
 _STATUS = re.compile(r"0|[1-9][0-9]?")
 
 OK_REPLY = StatusReply(OK, "")
@@ -154,7 +154,9 @@ def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHea
     if block.is_oversized:
         size = _size(headers)
         raise StatusRefusal(
-            Status.RESOURCE_EXHAUSTED, f"{len(headers)} headers of {size} bytes are too many or too large"
+            Status.RESOURCE_EXHAUSTED,
+            f"{len(headers)} headers of {size} bytes are too many or too large "
+            "(max_header_fields, max_header_list_size)",
         )
     path = fields[":path"]
     if path not in known:

@@ -32,6 +32,11 @@ def is_critical(headers: Iterable[tuple[str, str]]) -> bool:
     return False
 
 
+def is_actor_call(path: str) -> bool:
+    """Return whether a gRPC method brings a node calls for its actors."""
+    return path.startswith(_WORK)
+
+
 def shed_reply(waited: float) -> StatusReply:
     """Return the status of a call that the server sheds after `waited` seconds in its queue."""
     told = (EXECUTED_METADATA, "no"), (CODE_METADATA, LoadShed.orb_code), (_QUEUED_METADATA, f"{waited * 1000:.0f}")

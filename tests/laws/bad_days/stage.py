@@ -25,6 +25,7 @@ class Stock(AsyncExitStack):
         attempts: how often each call has reached a handler.
         refusals: how many attempts of each call get UNAVAILABLE.
         seconds: how long a handler takes.
+        compute: what a handler does without awaiting.
     """
 
     def __init__(self, ports):
@@ -34,10 +35,12 @@ class Stock(AsyncExitStack):
         self.attempts = Counter()
         self.refusals = 0
         self.seconds = 0
+        self.compute = lambda: None
         self.servers = []
 
     async def attempt(self, name):
         self.attempts[name] += 1
+        self.compute()
         await asyncio.sleep(self.seconds)
         if self.attempts[name] <= self.refusals:
             raise GRPCError(Status.UNAVAILABLE, "try again")
@@ -62,10 +65,10 @@ class Stock(AsyncExitStack):
             SEND: Handler(self.commit, Cardinality.UNARY_UNARY, TransactionMessageRequest, TransactionMessageResponse),
         }
 
-    async def start(self, **options):
+    async def start(self, ssl=None, **options):
         self.servers = [await self.enter_async_context(rpc.Server([self], **options)) for _ in self.ports]
         for server, port in zip(self.servers, self.ports, strict=True):
-            await server.start(HOST, port)
+            await server.start(HOST, port, ssl=ssl)
 
     async def stop(self):
         for server in self.servers:

@@ -97,3 +97,15 @@ async def test_a_closed_server_ends_them_all() -> None:
     handshakes.close()
     await asyncio.sleep(20)
     assert log == ["a: the server was closed", "b: the server was closed"]
+
+
+@virtual_time
+async def test_a_begun_handshake_goes_before_new_ones_but_not_for_ever():
+    handshakes, log = Handshakes(10.0, 100), list[str]()
+    begun = Shaking(handshakes, log, "begun")
+    for _ in range(6):
+        handshakes.wait(Shaking(handshakes, log, "new"))
+        handshakes.wait(begun)
+        await asyncio.sleep(0)
+    assert log[::2] == ["new", "begun", "begun", "begun", "begun", "new"]
+    handshakes.close()

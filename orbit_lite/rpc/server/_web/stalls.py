@@ -6,15 +6,21 @@ ASGI shows progress only in that `send` returns, and cannot close a socket. The 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
+from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.link._carrier import WINDOW
 from orbit_lite.rpc.server._web.responses import Send, body_event
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.server._http1.connection import Connection
+
+log = logging.getLogger("orbit_lite.rpc")
+_warnings = LogLimit()
 
 #: Checks per `stall_timeout`. A blocked event loop makes one check late, so that time does not count against a client.
 _CHECKS = 8
@@ -65,6 +71,8 @@ class _StallWatch:
             return
         self._checks += 1
         if self._checks > _CHECKS and (self._connection is None or self._connection.quiet_time >= self._limit):
+            if _warnings.allows(monotonic()):
+                log.warning("a client has exceeded a limit: it took nothing for %g s (stall_timeout)", self._limit)
             self._block.reschedule(0.0)
         else:
             self._check_later()
