@@ -16,6 +16,7 @@ import pytest
 import orbit_lite
 from orbit_lite import (
     AddressableReference,
+    BalancedChannel,
     Channel,
     Commit,
     ConnectionPool,
@@ -82,6 +83,11 @@ async def pool(at, *, config=None, retry=None, pool=None, breaker=None, ssl=None
         await HealthServiceStub(await made.get_connection(endpoint or at.addresses[0])).check(REQUEST)
 
 
+async def balanced(at, *, retry=None, pool=None):
+    async with BalancedChannel(at.addresses[0], retry=retry, pool=pool) as made:
+        await HealthServiceStub(made).check(REQUEST)
+
+
 async def server(at, *, handlers=None, config=None, guard=None, interceptors=(), tracing=None, ssl=None):
     handlers = handlers or [OrbitHealthService()]
     async with Server(handlers, config=config, guard=guard, interceptors=interceptors, tracing=tracing) as made:
@@ -134,6 +140,7 @@ USES = [
     stub,
     stream,
     pool,
+    balanced,
     server,
     app,
     health,

@@ -8,6 +8,7 @@ from time import monotonic
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from orbit_lite._kinds import check_kind
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.client._calls.attempts import RetryRules
@@ -68,6 +69,9 @@ class BalancedChannel:
             raise ConfigurationError("ssl: a channel uses the credentials of its pool; give them to the pool")
         #: Has the statistics and the metrics of the channel.
         self.pool = pool or ConnectionPool(ssl=FixedCredentials(None) if ssl is True else ssl or None)
+        check_kind("pool", self.pool, ConnectionPool, "pool_config")
+        if retry is not None:
+            check_kind("retry", retry, RetryConfig, "budget_tokens")
         self._owns_pool = pool is None
         self._group = EndpointGroup(target, self.pool, policy=policy, service_config=service_config, zone=zone)
         self._policy = self.pool.policy if retry is None else RetryPolicy(self.pool.config, retry)
