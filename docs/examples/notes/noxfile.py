@@ -32,5 +32,5 @@ def pypy(session: nox.Session) -> None:
 
 def run_tests_and_demo(session: nox.Session) -> None:
     session.install(f"{LIBRARY}[testing]", "pytest", "pytest-asyncio")
-    session.run("pytest", "-q")
     session.run("python", "demo.py")
+    session.run("pytest", "-q")

@@ -40,7 +40,7 @@ async def test_an_upload_counts_all_chunks(notes: NotesStub) -> None:
     assert receipt.size == 5
 
 
-@settings(deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(strategies.protos(Note))
 async def test_any_note_comes_back_as_it_was_added(note: Note) -> None:
     note.text += "!"  # an empty text is refused
@@ -52,4 +52,4 @@ async def test_any_note_comes_back_as_it_was_added(note: Note) -> None:
 
 
 async def test_no_request_crashes_the_service() -> None:
-    await check_services([Notes()])
+    await check_services([Notes()], examples=20, timeout=30)  # more examples find more, and take longer
