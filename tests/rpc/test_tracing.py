@@ -195,3 +195,12 @@ async def test_a_propagator_may_spell_its_header_with_capitals(traced, connect, 
     propagate.set_global_textmap(LikeXRay([]))
     await ask(await connect(await traced(note)))
     assert received == ["Root=1"]
+
+
+async def test_the_span_of_a_stream_that_is_cancelled_without_an_exception_says_so(traced, spans, connect):
+    channel = await connect(await traced(lambda stream: asyncio.Event().wait()))
+    async with channel.request(PATH, Cardinality.UNARY_STREAM, StringValue, StringValue) as call:
+        await call.send_message(StringValue("a"), end=True)
+        await call.cancel()
+    (span,) = (span for span in spans.get_finished_spans() if span.kind.name == "CLIENT")
+    assert span.attributes["rpc.status_code"] == "CANCELLED"
