@@ -43,6 +43,7 @@ from benchmarks.network import cost_chart
 from benchmarks.network.balancing import balancing
 from benchmarks.network.codec import codec
 from benchmarks.network.drop_in import drop_in
+from benchmarks.network.failed_calls import failed_calls
 from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
 from benchmarks.network.http_port import http_port
@@ -122,6 +123,7 @@ SCENARIOS = {
     "join": join,
     "foreign": foreign,
     "balancing": balancing,
+    "failed-calls": failed_calls,
     "run": run_command,
     "telemetry": telemetry,
     "tls": tls,

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from dataclasses import asdict
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -30,7 +31,7 @@ from benchmarks.actors import (
 )
 from benchmarks.cluster import containers, raft, raft_side
 from benchmarks.load import open_loop, turns
-from benchmarks.network import cost_chart, costs, foreign, pythons
+from benchmarks.network import cost_chart, costs, failed_calls, failed_calls_side, foreign, pythons
 from benchmarks.operations import data
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, environment, halves
@@ -397,6 +398,20 @@ async def test_a_pause_of_the_client_counts_for_all_calls_that_were_due_meanwhil
     found = await open_loop(call, rate=1000, seconds=0.02)
     assert found["calls"] == 20
     assert found["p50_us"] >= 30_000
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("client", failed_calls_side.OPENERS)
+@pytest.mark.parametrize(
+    ("fault", "failed", "attempts"),
+    [(failed_calls.QUICK_FAULTS[failed_calls.RESTART], 0, 2), (failed_calls.Fault(calls=2, refused=1), 2, 4)],
+    ids=["a restart", "refusals"],
+)
+async def test_all_clients_of_failed_calls_make_the_same_attempts(client, fault, failed, attempts):
+    if client == failed_calls.GRPCIO:
+        pytest.importorskip("grpc")
+    found = await failed_calls_side.measure(client, seed=0, **asdict(fault))
+    assert (found["failed"], found["attempts"]) == (failed, attempts)
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:
