@@ -1,11 +1,13 @@
 """Settings of an actor system. Durations are seconds."""
 
+# ruff: noqa: RUF009  # the calls declare fields
+
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
 from orbit_lite._compat import old_calls
-from orbit_lite.config import Config, flag, seconds, size, whole
+from orbit_lite.config import Config, _OptionalSeconds, _Seconds, flag, seconds, size, whole
 
 __all__ = ["ActorConfig"]
 
@@ -36,20 +38,20 @@ class ActorConfig(Config):
     recently, unless that actor runs a step or has no idle timeout. If no actor can be deactivated, calls of new actors
     fail with OverloadedError."""
 
-    idle_timeout: float | None = seconds(300.0, none="off")
+    idle_timeout: _OptionalSeconds = seconds(300.0, none="off")
     """Time without calls after which an actor is deactivated; None = never. As in Orbit-RS."""
 
-    sweep_interval: float = seconds(60.0, 0.001)
+    sweep_interval: _Seconds = seconds(60.0, 0.001)
     """Time between sweeps for idle actors. As in Orbit-RS."""
 
-    invocation_timeout: float = seconds(30.0, 0.001)
+    invocation_timeout: _Seconds = seconds(30.0, 0.001)
     """Default time limit of a call, including its wait in the mailbox. The node where the call starts or arrives sets
     it once, and it travels with the call to other nodes. As in Orbit-RS's client."""
 
-    activation_timeout: float = seconds(30.0, 0.001)
+    activation_timeout: _Seconds = seconds(30.0, 0.001)
     """Time limit of `on_activate`."""
 
-    deactivation_timeout: float = seconds(10.0, 0.001)
+    deactivation_timeout: _Seconds = seconds(10.0, 0.001)
     """Time limit of `on_deactivate`."""
 
     blocking_threads: int = whole(16, 1, 1024)
@@ -58,7 +60,7 @@ class ActorConfig(Config):
     for `@blocking` methods that steps and scheduled calls run, and one for steps that are plain functions. In
     these two, each queue gets one thread even if the pool is full."""
 
-    thread_grace: float = seconds(60.0)
+    thread_grace: _Seconds = seconds(60.0)
     """Time for which a thread still counts after its step has timed out or was cancelled. Meanwhile its run keeps its
     slot in a queue, and the cleanup of a cancelled run waits. Then the thread is given up, with a warning."""
 
