@@ -220,6 +220,8 @@ SHELLS = {
     "orbit_lite.directory._old_actor_system",
     "orbit_lite.directory._old_forms",
     "orbit_lite.raft._old_forms",
+    "orbit_lite.rpc._stubs",
+    "orbit_lite.rpc.client._open_call",
     "orbit_lite.rpc._old_forms",
     "orbit_lite.directory._postgres.store",
     "orbit_lite.directory._postgres.tables",
