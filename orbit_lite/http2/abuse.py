@@ -133,7 +133,9 @@ class Budgets:
         self._refill()
         if not self._resets.take(now):
             raise _calm(
-                "streams are opened and reset at once, again and again (reset_rate, reset_burst)", b"too_many_resets"
+                "streams are opened and reset at once, again and again",
+                b"too_many_resets",
+                setting="reset_rate, reset_burst",
             )
 
     def fault(self, now: float) -> None:
@@ -141,7 +143,7 @@ class Budgets:
         self._refill()
         self._faults = self._faults or _Bucket(self._config.reset_burst, self._config.fault_rate)
         if not self._faults.take(now):
-            raise _calm("streams break the protocol again and again (fault_rate)", b"too_many_resets")
+            raise _calm("streams break the protocol again and again", b"too_many_resets", setting="fault_rate")
 
     def refuse(self) -> None:
         """Charge the peer for a stream that it opened above the limit of concurrent streams."""
@@ -149,13 +151,15 @@ class Budgets:
         self.refused += 1
         if self.refused > _REFUSED:
             raise _calm(
-                "streams are opened above the limit again and again (max_concurrent_streams)", b"too_many_streams"
+                "streams are opened above the limit again and again",
+                b"too_many_streams",
+                setting="max_concurrent_streams",
             )
 
     def settings(self, now: float) -> None:
         """Charge the peer for a SETTINGS frame."""
         if not self._settings.take(now):
-            raise _calm("too many SETTINGS frames (settings_burst)", b"too_many_settings")
+            raise _calm("too many SETTINGS frames", b"too_many_settings", setting="settings_burst")
 
     def ping(self, now: float, *, has_streams: bool) -> None:
         """Count a PING against the peer if it comes too soon after the peer's previous PING.
@@ -170,7 +174,8 @@ class Budgets:
         if self._last_ping is not None and now - self._last_ping < shortest:
             self._strikes += 1
             if self._strikes > config.ping_strikes:
-                raise _calm("PINGs come too often (ping_interval, ping_interval_with_streams)", b"too_many_pings")
+                setting = "ping_interval_with_streams" if has_streams else "ping_interval"
+                raise _calm("PINGs come too often", b"too_many_pings", setting=setting)
         self._last_ping = now
 
     def late(self, size: int) -> None:
@@ -187,7 +192,7 @@ class Budgets:
         """Charge the peer for a frame that has no content and does not end its stream."""
         self.empty_frames += 1
         if self.empty_frames > self._config.max_empty_frames:
-            raise _calm("too many empty frames (max_empty_frames)", b"too_many_data_frames")
+            raise _calm("too many empty frames", b"too_many_data_frames", setting="max_empty_frames")
 
     def update(self) -> None:
         """Charge the peer for a WINDOW_UPDATE or PRIORITY frame."""
@@ -209,5 +214,5 @@ class Budgets:
             raise _calm("too many useless bytes", b"too_many_bytes")
 
 
-def _calm(reason: str, debug: bytes) -> ConnectionFault:
-    return ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, reason, debug)
+def _calm(reason: str, debug: bytes, *, setting: str = "") -> ConnectionFault:
+    return ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, reason, debug, setting=setting)

@@ -678,8 +678,9 @@ class Connection:
         if self.answers > self.config.max_queued_answers:
             raise ConnectionFault(
                 ErrorCode.ENHANCE_YOUR_CALM,
-                "the peer does not read our answers (max_queued_answers)",
+                "the peer does not read our answers",
                 b"too_many_pings",
+                setting="max_queued_answers",
             )
         self._out += frame
 

@@ -69,7 +69,7 @@ def _read_settings(h2: Connection, events: list[Event], stream_id: int, flags: i
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"SETTINGS of {len(payload)} bytes")
     if len(payload) // 6 > h2.config.max_settings:
         raise ConnectionFault(
-            ErrorCode.ENHANCE_YOUR_CALM, "too many settings in a frame (max_settings)", b"too_many_settings"
+            ErrorCode.ENHANCE_YOUR_CALM, "too many settings in a frame", b"too_many_settings", setting="max_settings"
         )
     h2.budgets.settings(h2.now)
     peer = h2.peer

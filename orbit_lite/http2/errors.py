@@ -37,15 +37,19 @@ class ErrorCode(enum.IntEnum):
 class ConnectionFault(Exception):
     """The peer broke a rule in a way that ends the connection (RFC 9113 §5.4.1).
 
+    Args:
+        setting: the fields of `Http2Config` that set the limit, if the peer has exceeded a limit.
+
     Attributes:
         debug: text for the peer's log, sent in GOAWAY. Some texts are well known, such as `too_many_pings`.
     """
 
-    def __init__(self, code: ErrorCode, reason: str, debug: bytes = b"") -> None:
+    def __init__(self, code: ErrorCode, reason: str, debug: bytes = b"", *, setting: str = "") -> None:
         super().__init__(reason)
         self.code = code
         self.reason = reason
         self.debug = debug
+        self._setting = setting
 
 
 class StreamFault(Exception):

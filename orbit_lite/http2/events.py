@@ -170,6 +170,7 @@ class ConnectionFailed:
 
     code: ErrorCode
     reason: str
+    _setting: str = ""  # the fields of `Http2Config` that set the limit, if the peer has exceeded a limit
 
 
 Event: TypeAlias = (

@@ -279,7 +279,7 @@ class HeaderDecoder:
             fields = reader.decode(data)
         except ListTooLarge as error:
             raise ConnectionFault(
-                ErrorCode.ENHANCE_YOUR_CALM, f"{error} (max_header_list_size)", b"header_list_too_large"
+                ErrorCode.ENHANCE_YOUR_CALM, str(error), b"header_list_too_large", setting="max_header_list_size"
             ) from error
         except HpackFault as error:
             raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"header block: {error}") from error

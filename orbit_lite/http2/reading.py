@@ -143,14 +143,16 @@ class FrameReader:
         elif self._block is not None and self._block_since + h2.config.header_timeout <= now:
             self._fail(
                 ConnectionFault(
-                    ErrorCode.ENHANCE_YOUR_CALM, "a header block was not completed in time (header_timeout)"
+                    ErrorCode.ENHANCE_YOUR_CALM, "a header block was not completed in time", setting="header_timeout"
                 )
             )
         elif h2.settings_sent is not None and h2.settings_sent + h2.config.settings_timeout <= now:
             self._fail(ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "our SETTINGS were not acknowledged in time"))
         else:
             self._fail(
-                ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a frame was not completed in time (frame_timeout)")
+                ConnectionFault(
+                    ErrorCode.ENHANCE_YOUR_CALM, "a frame was not completed in time", setting="frame_timeout"
+                )
             )
         return self._events
 
@@ -251,7 +253,7 @@ class FrameReader:
         self._pending = b""
         self._block = self._cut = None
         h2.go_away(fault.code, debug=fault.debug)
-        self._events.append(ConnectionFailed(fault.code, fault.reason))
+        self._events.append(ConnectionFailed(fault.code, fault.reason, fault._setting))
 
     def _read_frames(self, data: bytes | memoryview, at: int, events: list[Event]) -> int:
         """Read the complete frames from position `at` on, and return where the unread bytes begin.
@@ -532,8 +534,9 @@ class FrameReader:
         if len(self._block) > h2.config.max_continuations + 1 or self._block_size > 2 * h2.config.max_header_list_size:
             raise ConnectionFault(
                 ErrorCode.ENHANCE_YOUR_CALM,
-                "header block too long (max_continuations, max_header_list_size)",
+                "header block too long",
                 b"too_many_continuations",
+                setting="max_continuations, max_header_list_size",
             )
         if flags & END_HEADERS:
             block, self._block = b"".join(self._block), None
