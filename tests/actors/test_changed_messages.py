@@ -263,3 +263,9 @@ def test_a_default_raises_no_doubt_about_the_upgrades_of_its_class(doubts):
         binding = binding_with(cls(500))
         assert load_defaults(binding, defaults_of(binding)) == {"options": cls(500)}
     assert doubts == []
+
+
+def test_a_renamed_field_of_a_default_without_messages_is_not_lost():
+    plan = make_dataclass("Plan", [("cents", int, 0)])
+    with pytest.raises(SerializationError, match="would lose `amount`"):
+        load_defaults(binding_with(plan(500)), {"options": {"amount": 500}})

@@ -148,7 +148,7 @@ def _find_stub(call: Call) -> tuple[type, str] | None:
         if stub is None:
             continue
         for function in dir(stub):
-            if _without_casing(function) == method_name:
+            if _without_casing(function) == method_name and not function.startswith("__"):
                 return stub, function
     return None
 

@@ -56,8 +56,23 @@ def _load(method: Method, parameter: Parameter, value: Any) -> Any:
     value = json_copy(value, name)
     if form is None:
         return value
-    stamp = _stamp_of(form, parameter, value) if form.conversion.has_messages else None
+    stamp = None
+    if form.conversion.has_messages:
+        stamp = _stamp_of(form, parameter, value)
+    elif _may_lose_a_field(form, name, value):
+        stamp = BLANK  # only a value with a stamp is checked for renamed fields
     return form.load(value, name, stamp=stamp, is_for_work=True)
+
+
+def _may_lose_a_field(form: Form, name: str, value: Any) -> bool:
+    if form.plain is not None:
+        return False
+    run = Run(RESULT, is_verbatim=True)
+    try:
+        form.conversion.load(json_copy(value, name), run)
+    except Exception:  # noqa: BLE001  # the real load raises it again, unless an upgrade helps
+        return True
+    return bool(run.loss())
 
 
 def _stamp_of(form: Form, parameter: Parameter, value: Any) -> str:
