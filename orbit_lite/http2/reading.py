@@ -158,7 +158,7 @@ class FrameReader:
 
     # ---------------------------------------------------------------- receiving
 
-    def receive(self, data: bytes | memoryview, now: float) -> list[Event]:
+    def receive(self, data: bytes | memoryview, now: float, _most_requests: int = _TURN_REQUESTS) -> list[Event]:
         """Parse received bytes, and return the resulting events. The reader keeps no reference to `data`.
 
         It may stop early, so that other tasks get their turn. Then `has_more` is True, and the caller must call this
@@ -206,7 +206,7 @@ class FrameReader:
                 start = self._read_rest_of_frame(whole, self._cut)
             at = start
             if not self._waits_for_preface:
-                at = self._read_frames(whole, start, events)
+                at = self._read_frames(whole, start, events, _most_requests)
                 if at > start:
                     self._frame_since = now  # the rest began with these bytes
             if self.has_more:
@@ -255,7 +255,7 @@ class FrameReader:
         h2.go_away(fault.code, debug=fault.debug)
         self._events.append(ConnectionFailed(fault.code, fault.reason, fault._setting))
 
-    def _read_frames(self, data: bytes | memoryview, at: int, events: list[Event]) -> int:
+    def _read_frames(self, data: bytes | memoryview, at: int, events: list[Event], most_requests: int) -> int:
         """Read the complete frames from position `at` on, and return where the unread bytes begin.
 
         After a limited amount of work, this stops early and sets `has_more`.
@@ -269,7 +269,7 @@ class FrameReader:
             and data.startswith(pattern.first.start, at)
         ):
             held = h2.held
-            if self._block is None and (at := pattern.read(h2, events, data, at, _TURN_REQUESTS)) == size:
+            if self._block is None and (at := pattern.read(h2, events, data, at, most_requests)) == size:
                 return at
             requests = h2.held - held
         streams, largest = h2.streams, h2.config.max_frame_size
@@ -297,7 +297,7 @@ class FrameReader:
                         last_turn += end - begin
                     self._read_data(streams.get(stream_id) or h2.find(stream_id), stream_id, flags, data, begin, end)
                 elif kind == HEADERS and h2.is_ready:
-                    if requests >= _TURN_REQUESTS:  # checked here, so that the earlier requests get their DATA
+                    if requests >= most_requests:  # checked here, so that the earlier requests get their DATA
                         self.has_more = True
                         return begin - 9
                     whole, held = begin - 9, h2.held
@@ -305,7 +305,7 @@ class FrameReader:
                         data = bytes(data)
                         if pattern := pattern_at(self._decoder.recall, data, begin, end, h2.is_client):
                             self._pattern = pattern
-                            whole = pattern.read(h2, events, data, whole, _TURN_REQUESTS - requests)
+                            whole = pattern.read(h2, events, data, whole, most_requests - requests)
                     requests += h2.held - held or not h2.is_client
                     if whole > end:
                         at = whole

@@ -186,15 +186,21 @@ async def test_a_propagator_may_spell_its_header_with_capitals(traced, connect, 
         def inject(self, carrier, context=None, setter=None):
             carrier["X-Amzn-Trace-Id"] = "Root=1"
 
+        def extract(self, carrier, context=None, getter=propagate.textmap.default_getter):
+            extracted.append(getter.get(carrier, "X-Amzn-Trace-Id"))
+            return context
+
     async def note(stream):
         received.append(stream.metadata["x-amzn-trace-id"])
         await echo(stream)
 
     received = []
+    extracted = []
     request.addfinalizer(partial(propagate.set_global_textmap, propagate.get_global_textmap()))
     propagate.set_global_textmap(LikeXRay([]))
-    await ask(await connect(await traced(note)))
+    await ask(await connect(await traced(note, ratio=1.0)))
     assert received == ["Root=1"]
+    assert extracted == [["Root=1"]]
 
 
 async def test_the_span_of_a_stream_that_is_cancelled_without_an_exception_says_so(traced, spans, connect):

@@ -105,7 +105,10 @@ class Admission:
         except TimeoutError:
             self._refused["limit"] += 1
             problem = f"the server is overloaded: it gets {self.limit.value:.0f} calls at a time, and this one waited"
-            refusal = LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn", peer=self._url)
+            setting = "the server's max_queue_time or max_thread_wait"
+            if self.config.latency_tolerance is not None:
+                setting = f"latency_tolerance, or {setting}"
+            refusal = LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn ({setting})", peer=self._url)
             refusal._has_waited_in_line = True
             raise refusal from None
 

@@ -388,8 +388,7 @@ class PoolEndpoint:
         try:
             connection = await self.dialer.dial(self._left)
             if connection.has_left and self.assignment.redial.failures:  # the first may be a worker that just stops
-                problem = f"the server closed the connection at once: {connection.departure().reason}"
-                raise ConnectError(problem, peer=self.endpoint.url)
+                raise self._turned_away(connection)
         except OrbitError as error:
             # Only the first failure in a row is a warning.
             level = logging.DEBUG if self.assignment.redial.failures or self.is_optional else logging.WARNING
@@ -407,6 +406,16 @@ class PoolEndpoint:
             self.on_connected()
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
+
+    def _turned_away(self, connection: Connection) -> ConnectError:
+        problem = f"the server closed the connection at once: {connection.departure().reason}"
+        return ConnectError(problem, peer=self.endpoint.url)
+
+    def check_resend(self, connection: Connection) -> None:
+        """Raise ConnectError if the server has again closed a connection before it took any call, and none is left."""
+        took_no_call = connection.goaway is not None and connection.goaway.last_stream_id == 0
+        if took_no_call and self.assignment.redial.failures > 1 and not self.assignment.open_connections:
+            raise self._turned_away(connection)
 
     def _left(self, _: Connection) -> None:
         self.assignment.changed()

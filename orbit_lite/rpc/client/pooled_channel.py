@@ -329,6 +329,7 @@ class _PooledCaller:
         if self.slot is not None:  # the call is being resent
             avoid, self.slot = self.slot, None
             endpoint.release(avoid)
+            endpoint.check_resend(avoid.connection)
         deadline = None if self.at == inf else Deadline(self.at)
         if self._needs_admission(headers):
             endpoint.claim_loop()

@@ -307,7 +307,7 @@ class Retries:
             return 0.0
         if isinstance(error, BreakerOpen):
             return None
-        if error._has_waited_in_line:
+        if error._has_waited_in_line and not self._was_limited:  # else the line took only one attempt's time
             return Withheld.DEADLINE
         self._failures += 1
         may_run_twice = self._idempotent if rule is None else error.code in rule.codes and not is_committed

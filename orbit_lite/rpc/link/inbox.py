@@ -19,6 +19,7 @@ from orbit_lite.http2.reading import FrameReader
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
+from orbit_lite.rpc.link.settings import ConnectionSettings
 
 __all__ = ["Inbox"]
 
@@ -33,6 +34,7 @@ class Receiver(Protocol):
     """The interface through which an `Inbox` passes events to its connection, or closes it. See `Connection`."""
 
     peer: Peer
+    settings: ConnectionSettings
     ended: ConnectionEnded | None
 
     def process(self, event: Event) -> None: ...
@@ -71,7 +73,7 @@ class Inbox:
         outbox.is_reading = outbox.is_answering = True
         outbox.batch = FIRST_BATCH
         try:
-            for event in reader.receive(data, now):
+            for event in reader.receive(data, now, connection.settings.turn.requests):
                 connection.process(event)
         except Exception:  # a defect with these bytes ends only this connection
             log.exception("defect while reading from %s", connection.peer)

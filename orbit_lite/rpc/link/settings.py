@@ -8,9 +8,23 @@ from functools import lru_cache
 
 from orbit_lite.http2.fields import HeaderMemory
 from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.http2.reading import _TURN_REQUESTS
 from orbit_lite.rpc.context import Peer
 
 __all__ = ["ConnectionSettings", "client_memory"]
+
+
+@dataclass(slots=True, eq=False)
+class Turn:
+    """The most requests that one connection starts in one turn of the event loop. An overloaded server lowers it."""
+
+    requests: int = _TURN_REQUESTS
+
+    def shorten(self) -> None:
+        self.requests = 2
+
+    def restore(self) -> None:
+        self.requests = _TURN_REQUESTS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +40,7 @@ class ConnectionSettings:
     stall_timeout: float | None = None  # how long a reply waits for a client that does not read
     receive_timeout: float | None = None  # how long an incomplete message may take, see `Intake`
     max_unsent: int | None = None  # see `Backlog`
+    turn: Turn = field(default_factory=Turn, compare=False)
     on_limit: Callable[[Peer, str], None] | None = None  # told why a limit ends a connection or a stream
 
 

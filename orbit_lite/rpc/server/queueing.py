@@ -16,6 +16,7 @@ from math import inf
 from orbit_lite.errors import LoadShed
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.link.settings import Turn
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.rpc_config import DefaultValue
 from orbit_lite.rpc.server.shedding import Shedder
@@ -47,6 +48,8 @@ class QueueWatch:
         self.is_due = limit is not None
         #: Number of calls that were shed.
         self.shed = 0
+        #: Is short while patient calls overload the server, so that other clients' calls need not wait behind them.
+        self.turn = Turn()
         self._shedder = Shedder(inf if limit is None else limit)
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = inf
@@ -61,6 +64,8 @@ class QueueWatch:
         if self._timer is None:
             self._arm(stream.loop, now)
         if is_critical(head.fields) or self._shedder.admit(arrived, now, self._patience_of(request)):
+            if self._shedder.spared_at == now:
+                self.turn.shorten()
             return None
         self.shed += 1
         if self._warnings.allows(now):
@@ -90,6 +95,8 @@ class QueueWatch:
             self._arm(loop, now)
         else:
             self._timer, self._tick_at = None, inf
+        if self._timer is None or now - self._shedder.spared_at > _ALERT * self._shedder.limit:
+            self.turn.restore()
 
     def close(self) -> None:
         """Cancel the timer that measures the event loop's delay. The next call would set it again."""

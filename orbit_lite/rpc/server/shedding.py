@@ -29,6 +29,8 @@ class Shedder:
 
     def __init__(self, limit: float) -> None:
         self.limit = limit
+        #: When only its patience has last saved a call.
+        self.spared_at = -inf
         self._starts = deque([-inf] * AHEAD, maxlen=AHEAD)
         self._strikes = 0
         self._struck_at = self._late_at = -inf
@@ -46,7 +48,9 @@ class Shedder:
             self._late_at = now
             if now - self._struck_at >= self.limit:
                 self._strikes, self._struck_at = self._strikes + 1, now
-            if self._strikes >= STRIKES and self._starts[0] >= arrived and now - arrived >= patience:
-                return False
+            if self._strikes >= STRIKES and self._starts[0] >= arrived:
+                if now - arrived >= patience:
+                    return False
+                self.spared_at = now
         self._starts.append(now)
         return True

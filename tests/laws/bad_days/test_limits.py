@@ -10,12 +10,13 @@ from functools import partial
 
 import pytest
 from grpclib.const import Cardinality
+from hyperframe.frame import GoAwayFrame, SettingsFrame
 
 from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, LoadShed, OverloadedError
 from orbit_lite.http2 import Http2Config
 from orbit_lite.security import ClusterCredentials, CredentialFiles
-from tests.laws.bad_days.stage import HOST, WATCH, WRITE, Stock, call_on, errors_of
+from tests.laws.bad_days.stage import HOST, READ, RETRY, WATCH, WRITE, Stock, call_on, errors_of
 
 
 @pytest.fixture
@@ -73,6 +74,26 @@ async def test_a_batch_is_shed_if_time_is_short_or_the_limit_is_set(stock, block
     assert "max_queue_time" in caplog.text
 
 
+async def test_a_batch_that_is_not_shed_leaves_turns_for_other_clients(stock, block_loop):
+    await stock.start()
+    async with (
+        rpc.ConnectionPool(pool=rpc.PoolConfig(soft_stream_limit=50)) as pool,
+        rpc.Channel(HOST, stock.ports[0]) as other,
+    ):
+        call = write(pool.channel(stock.addresses[0]), 200)
+        stock.seconds = 0.1
+        await errors_of(call, 500)  # opens ten connections
+        await other.connect()
+        stock.seconds = 0
+        stock.compute = partial(block_loop, 0.04)
+        batch = asyncio.create_task(errors_of(call, 500))
+        began = time.monotonic() + 6  # the other client shares the loop, which wakes it late
+        await asyncio.sleep(6)
+        await write(other, 30)("other")
+        assert time.monotonic() - began < 8
+        assert await batch == []
+
+
 @pytest.mark.slow
 async def test_a_large_batch_of_cheap_calls_waits(stock, connect):
     await stock.start()
@@ -90,6 +111,20 @@ async def test_a_call_at_the_end_of_a_long_line_waits_for_half_of_its_timeout(st
     with pytest.raises(OverloadedError, match="max_connections_per_endpoint"):
         await write(channel, 4)("late")
     assert time.monotonic() - began == pytest.approx(2, abs=0.1)
+
+
+async def test_half_of_an_attempts_time_in_a_long_line_does_not_end_the_call(stock, monkeypatch):
+    await stock.start(config=rpc.ServerConfig(max_concurrent_streams=1))
+    async with rpc.ConnectionPool(
+        rpc.TransportConfig(max_connections_per_endpoint=1, attempt_timeout=1), retry=RETRY
+    ) as pool:
+        channel = pool.channel(stock.addresses[0])
+        subscription = await subscribe(stock, channel)
+        monkeypatch.setattr("orbit_lite.rpc.client.pool_endpoint.MAX_WAITING", 0)
+        waiting = asyncio.create_task(call_on(channel, READ, "late"))
+        await asyncio.sleep(4)
+        await subscription.__aexit__(None, None, None)
+        assert await waiting == b"7"
 
 
 async def test_a_call_that_expires_behind_subscriptions_names_the_limit(stock, connect):
@@ -139,6 +174,14 @@ async def errors_during_pause(stock, channel):
 async def test_calls_outlast_a_pause_of_the_server(stock, connect):
     await stock.start()
     assert await errors_during_pause(stock, await connect()) == []
+
+
+async def test_a_channel_waits_twenty_seconds_for_a_server_that_has_paused(stock):
+    await stock.start()
+    async with rpc.Channel(HOST, stock.ports[0]) as channel:
+        await write(channel, 30)("first")
+        _, errors = await asyncio.gather(pause(stock, 26), errors_of(write(channel, 30), 2, 5))
+    assert "within 20 s" in str(errors[-1])
 
 
 @pytest.mark.parametrize("way", ["own timeout", "reserved", "no retry"])
@@ -213,3 +256,16 @@ async def test_a_full_server_gets_few_dials_and_its_refusal_names_the_cause(  # 
     await subscriptions[0].cancel()
     await asyncio.sleep(8)
     assert await call_on(channel, WATCH, "served") == [b"7"]
+
+
+@pytest.mark.parametrize("client", ["pool", "balanced"])
+async def test_a_refusal_that_follows_the_servers_greeting_names_the_cause_too(stock, connect):
+    async def turn_away(reader, writer):
+        writer.write(SettingsFrame().serialize())
+        await asyncio.sleep(0.005)
+        writer.write(GoAwayFrame(additional_data=b"full").serialize())
+        writer.close()
+
+    async with await asyncio.start_server(turn_away, HOST, stock.ports[0]):
+        with pytest.raises(ConnectError, match=r"at once.*full"):
+            await write(await connect(), 10)("refused")
