@@ -9,7 +9,6 @@ from functools import lru_cache
 from orbit_lite.http2.fields import HeaderMemory
 from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.http2.reading import _TURN_REQUESTS
-from orbit_lite.rpc.context import Peer
 
 __all__ = ["ConnectionSettings", "client_memory"]
 
@@ -41,7 +40,7 @@ class ConnectionSettings:
     receive_timeout: float | None = None  # how long an incomplete message may take, see `Intake`
     max_unsent: int | None = None  # see `Backlog`
     turn: Turn = field(default_factory=Turn, compare=False)
-    on_limit: Callable[[Peer, str], None] | None = None  # told why a limit ends a connection or a stream
+    on_limit: Callable[[object, str], None] | None = None  # gets the peer that has exceeded a limit, and the reason
 
 
 @lru_cache(8)

@@ -371,7 +371,7 @@ class Server:
                 problem,
             )
 
-    def _warn_of_limit(self, peer: Peer, reason: str) -> None:
+    def _warn_of_limit(self, peer: object, reason: str) -> None:
         if self._warnings_of_limits.allows(monotonic()):
             log.warning("the client %s has exceeded a limit: %s", peer, reason)
 

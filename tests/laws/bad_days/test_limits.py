@@ -74,24 +74,20 @@ async def test_a_batch_is_shed_if_time_is_short_or_the_limit_is_set(stock, block
     assert "max_queue_time" in caplog.text
 
 
-async def test_a_batch_that_is_not_shed_leaves_turns_for_other_clients(stock, block_loop):
+async def test_a_batch_that_is_not_shed_leaves_turns_for_other_clients(stock, connect, block_loop):
     await stock.start()
-    async with (
-        rpc.ConnectionPool(pool=rpc.PoolConfig(soft_stream_limit=50)) as pool,
-        rpc.Channel(HOST, stock.ports[0]) as other,
-    ):
-        call = write(pool.channel(stock.addresses[0]), 200)
-        stock.seconds = 0.1
-        await errors_of(call, 500)  # opens ten connections
-        await other.connect()
-        stock.seconds = 0
-        stock.compute = partial(block_loop, 0.04)
-        batch = asyncio.create_task(errors_of(call, 500))
-        began = time.monotonic() + 6  # the other client shares the loop, which wakes it late
-        await asyncio.sleep(6)
-        await write(other, 30)("other")
-        assert time.monotonic() - began < 8
-        assert await batch == []
+    stock.compute = partial(block_loop, 0.04)
+    batch = asyncio.create_task(errors_of(write(await connect(), 100), 250))
+    await asyncio.sleep(7)
+    calls_in_turn = []
+    while not batch.done():
+        before = stock.attempts.total()
+        await asyncio.sleep(0)
+        calls_in_turn.append(stock.attempts.total() - before)
+    assert 0 < max(calls_in_turn) < 10
+    assert await batch == []
+    await asyncio.sleep(5)
+    assert stock.servers[0].queue.turn.requests == 32
 
 
 @pytest.mark.slow
