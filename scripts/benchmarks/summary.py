@@ -9,18 +9,21 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 
 from benchmarks import expectations, headline
 from benchmarks.actors import actors, durable, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT
 from benchmarks.cluster import containers, distance, failover, raft
-from benchmarks.network import costs, first_reply, messages, plain_http, pythons, telemetry, threads, tls
+from benchmarks.network import costs, failed_calls, first_reply, messages, plain_http, pythons, telemetry, threads, tls
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import against, times
 
 #: The name of the table of CPU against size.
 COSTS = "costs"
+#: The name of the table of failed calls.
+RETRIES = "retries"
 #: Follows the name of a row that is not to be quoted.
 DISTURBED = "(disturbed)"
 
@@ -110,6 +113,10 @@ TABLES = {
         _against("tiny calls/s with metrics ÷ without", "telemetry", telemetry.METRICS, telemetry.OFF),
         _against("tiny calls/s with 1 % traced ÷ without", "telemetry", telemetry.TRACES, telemetry.OFF),
     ),
+    RETRIES: tuple(
+        Figure(fault, failed_calls.SCENARIO, failed_calls.case(fault, failed_calls.POOL), "failed")
+        for fault in failed_calls.FAULTS
+    ),
     "durable": (
         Figure("calls/s of actors without a state, 16 in flight", actors.SCENARIO, actors.CASES[0].text),
         Figure("the same, if the method awaits", actors.SCENARIO, actors.CASES[2].text),
@@ -197,6 +204,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
             expectations.SCENARIO: _expectation_rows(run.results, others),
             pythons.SCENARIO: _python_rows(run.results, others),
             COSTS: _cost_rows(run.results),
+            RETRIES: _retry_rows(run.results),
         }.get(marked[2], _rows(figures, run.results, others))
         lines = "".join(f"| {' | '.join(row)} |\n" for row in cells)
         return f"{marked[1]}\n{lines}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
@@ -282,6 +290,27 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
                 *(elsewhere(figure).get(name, "") for name in measured),
                 *[", ".join(beside(figure))] * compares,
             ]
+
+
+def _retry_rows(results: Results) -> Iterator[list[str]]:
+    """Yield the failed calls of all rounds together, since a median would hide a loss."""
+    measured = results.contenders(failed_calls.SCENARIO)
+    contenders = {client: name for name in measured for client in failed_calls.CLIENTS.get(name, ())}
+
+    def rounds(fault: str, client: str, metric: str) -> list[float]:
+        return results.get(failed_calls.SCENARIO, failed_calls.case(fault, client), contenders[client], metric)
+
+    def cell(fault: str, client: str) -> str:
+        failed = sum(rounds(fault, client, "failed"))
+        attempts = fmean(rounds(fault, client, "attempts"))
+        return f"{failed:,.0f} ({attempts:.2f})"
+
+    yield ["fault", "calls", *contenders]
+    yield ["---", *["---:"] * (1 + len(contenders))]
+    for fault in failed_calls.FAULTS:
+        calls = sum(rounds(fault, failed_calls.POOL, "calls"))
+        if calls:  # a quick run leaves faults out
+            yield [fault, f"{calls:,.0f}", *(cell(fault, client) for client in contenders)]
 
 
 def _cost_rows(results: Results) -> Iterator[list[str]]:

@@ -457,6 +457,19 @@ def test_the_chart_and_the_table_of_costs_show_each_ratio_and_mark_losses():
     assert heights == {("132.0", "132.0", "132.0", "132.0", "8.8")}
 
 
+def test_the_table_of_failed_calls_shows_the_loss_of_a_single_round():
+    run = Run((Contender(OURS, OURS),))
+    losses = {(OURS, "pool"): (0, 7, 0), (OURS, "balanced channel"): (0, 0, 0), (REFERENCE, "grpcio"): (1, 1, 1)}
+    for fault in failed_calls.FAULTS:
+        for (contender, client), rounds in losses.items():
+            for failed in rounds:
+                figures = {"calls": 400, "failed": failed, "attempts": 1 + failed / 10}
+                run.results.add(failed_calls.SCENARIO, failed_calls.case(fault, client), contender, figures)
+    table = summary.renewed("<!-- scripts/bench writes retries -->\n<!-- to here -->", run, "")
+    assert "| fault | calls | pool | balanced channel | grpcio |" in table
+    assert "| down for 300 ms | 1,200 | 7 (1.23) | 0 (1.00) | 3 (1.10) |" in table
+
+
 def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None:
     page = "Before.\n<!-- scripts/bench writes raft -->\nold\n<!-- to here -->\nAfter.\n"
     other = "<!-- scripts/bench writes shards -->\nkept\n<!-- to here -->\n"
