@@ -156,8 +156,7 @@ class PoolEndpoint:
         self.budget = RetryBudget(policy.config, throttling_of(policy.config))
         self._usual_budget = self.budget if has_budget(policy.config) else RetryBudget(policy.config)
         self.retry_log = LogLimit(LOGGED_RETRIES)
-        #: When the last dial that has failed began, in monotonic seconds.
-        self.failed_dial_began = -inf
+        self._last_backoff = (0.0, 0.0)  # the start and the end of the delay before the last dial that has failed
         self._warnings = LogLimit()
         max_waiting = MAX_WAITING if bounds_lines else inf
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint, max_waiting)
@@ -245,13 +244,18 @@ class PoolEndpoint:
                     return await self._wait_in_long_line(verdict, Deadline.min(deadline, current_deadline()))
                 return await self._wait(verdict)
             except ConnectError as error:
-                error._redial_wait = max(0.0, self.failed_dial_began - now)
+                error._redial_wait = self.redial_wait(now)
                 raise
         self.carry_out()
         if isinstance(verdict, Postponed):
             problem = f"{self._last_failure}; next attempt in {verdict.delay:.1f} s"
             raise ConnectError(problem, peer=self.endpoint.url)
         return verdict
+
+    def redial_wait(self, since: float) -> float:
+        """Return how many seconds after the time `since` the last failed dial has spent in its backoff."""
+        start, end = self._last_backoff
+        return max(0.0, end - max(start, since))
 
     async def _wait_in_long_line(self, waiter: Waiter, deadline: Deadline | None) -> Slot:
         """Wait for at most half of the call's time, so that an overloaded server gets calls that it can answer."""
@@ -380,10 +384,11 @@ class PoolEndpoint:
                 self.carry_out()
 
     async def _run_dial(self, delay: float) -> None:
+        now = monotonic()
+        backoff = (now, now + delay)
         if delay:
             await asyncio.sleep(delay)
         self._dials += 1
-        began = monotonic()
         loop = self.dialer.claim.loop
         try:
             connection = await self.dialer.dial(self._left)
@@ -393,12 +398,12 @@ class PoolEndpoint:
             # Only the first failure in a row is a warning.
             level = logging.DEBUG if self.assignment.redial.failures or self.is_optional else logging.WARNING
             log.log(level, "%s", error, extra={"peer": self.endpoint.url, "code": error.orb_code})
-            self._dial_has_failed(error.message, error, began)
+            self._dial_has_failed(error.message, error, backoff)
         except Exception as error:
             if loop is not None and loop.is_closed():  # the garbage collector ends this dial: no fault of the server
                 return
             log.exception("defect while dialling %s", self.endpoint.url, extra={"peer": self.endpoint.url})
-            self._dial_has_failed(f"cannot connect: {type(error).__name__}", error, began)
+            self._dial_has_failed(f"cannot connect: {type(error).__name__}", error, backoff)
         else:
             self._gone = ""
             slot = self.assignment.opened(connection, monotonic(), random.random())
@@ -422,8 +427,8 @@ class PoolEndpoint:
         for observer in self.observers:
             observer.connection_left()
 
-    def _dial_has_failed(self, problem: str, error: Exception, began: float) -> None:
-        self.failed_dial_began = began
+    def _dial_has_failed(self, problem: str, error: Exception, backoff: tuple[float, float]) -> None:
+        self._last_backoff = backoff
         self._last_failure = problem
         self._dial_failures += 1
         for waiter in self.assignment.dial_failed(monotonic(), random.random()):

@@ -113,7 +113,12 @@ class Inbox:
         if self._connection.ended is None:
             now = self._loop.time()
             self._connection._note_turn(now)
-            self.receive(b"", now)
+            turn = self._connection.settings.turn
+            while True:
+                turn.is_free = False
+                self.receive(b"", now)
+                if not (turn.is_free and self._reader.has_more):
+                    break
             transport = self._outbox.transport
             if not self._reader.has_more and transport is not None and not transport.is_closing():
                 transport.resume_reading()

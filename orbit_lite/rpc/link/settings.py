@@ -15,9 +15,18 @@ __all__ = ["ConnectionSettings", "client_memory"]
 
 @dataclass(slots=True, eq=False)
 class Turn:
-    """The most requests that one connection starts in one turn of the event loop. An overloaded server lowers it."""
+    """What each connection may do in one turn of the event loop. An overloaded server shortens the turn.
+
+    Attributes:
+        requests: the most requests that a connection starts.
+        is_free: whether a request of a short turn was shed. That costs little, so its connection goes on.
+    """
 
     requests: int = _TURN_REQUESTS
+    is_free: bool = False
+
+    def note_shed(self) -> None:
+        self.is_free = self.requests < _TURN_REQUESTS
 
     def shorten(self) -> None:
         self.requests = 2

@@ -90,6 +90,20 @@ async def test_a_batch_that_is_not_shed_leaves_turns_for_other_clients(stock, co
     assert stock.servers[0].queue.turn.requests == 32
 
 
+async def test_shed_calls_do_not_use_up_a_short_turn(stock, block_loop):
+    await stock.start()
+    stock.compute = partial(block_loop, 0.04)
+    queue = stock.servers[0].queue
+    async with rpc.Channel(HOST, stock.ports[0]) as channel:
+        batch = asyncio.create_task(errors_of(write(channel, 28), 250))
+        counts = set()
+        while not batch.done():
+            counts.add(queue.shed)
+            await asyncio.sleep(0)
+    assert queue.shed > 20
+    assert len(counts) < 5
+
+
 @pytest.mark.slow
 async def test_a_large_batch_of_cheap_calls_waits(stock, connect):
     await stock.start()
@@ -170,6 +184,12 @@ async def errors_during_pause(stock, channel):
 async def test_calls_outlast_a_pause_of_the_server(stock, connect):
     await stock.start()
     assert await errors_during_pause(stock, await connect()) == []
+
+
+async def test_calls_that_have_waited_for_several_dials_outlast_a_pause_too(stock):
+    await stock.start()
+    async with rpc.ConnectionPool(pool=rpc.PoolConfig(soft_stream_limit=2)) as pool:
+        assert await errors_during_pause(stock, pool.channel(stock.addresses[0])) == []
 
 
 async def test_a_channel_waits_twenty_seconds_for_a_server_that_has_paused(stock):

@@ -215,8 +215,8 @@ class EndpointGroup:
     def _connect_error(self, call: _Call) -> ConnectError:
         """Return the error of a call that has waited for the dials of all endpoints in vain."""
         error = ConnectError(self.problems(), peer=self.name)
-        last_dial = max((member.pooled.failed_dial_began for member in self.members.values()), default=-inf)
-        error._redial_wait = max(0.0, last_dial - call.began)
+        waits = [member.pooled.redial_wait(call.began) for member in self.members.values()]
+        error._redial_wait = max(waits, default=0.0)
         return error
 
     def _is_pending(self, since: float) -> bool:
