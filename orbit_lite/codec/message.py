@@ -352,7 +352,7 @@ class Message(betterproto.Message):
         DictReader(type(self), python=True).merge(self, value)
         return self
 
-    def dump(self, stream: Any, delimit: bool = False) -> None:
+    def dump(self, stream: Any, delimit: int = False) -> None:
         data = encode(self)
         if delimit:  # betterproto.SIZE_DELIMITED or True
             betterproto.dump_varint(len(data), stream)
