@@ -27,7 +27,7 @@ AAAAAABLAktkS2RlYmViLg==
 @pytest.mark.parametrize("pickled", [OF_0_7_0, OF_0_8_0], ids=["0.7.0", "0.8.0"])
 def test_a_server_config_keeps_each_value_in_its_field(pickled):
     restored = pickle.loads(base64.b64decode(pickled))  # noqa: S301
-    assert restored == ServerConfig(cancel_grace=7.0, compression="gzip")
+    assert restored == ServerConfig(cancel_grace=7.0, compression="gzip", max_handshakes=200)  # their default
 
 
 def test_a_pickle_keeps_the_fields_that_were_added_since():

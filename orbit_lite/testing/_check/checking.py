@@ -43,6 +43,8 @@ async def check_services(
         TypeError: `known` has something else than a message.
     """
     __tracebackhide__ = True  # for pytest
+    import orbit_lite.testing._protos  # noqa: F401, PLC0415  # without Hypothesis, first say what to install
+
     seconds = seconds_of(timeout, "timeout")
     if examples < 0 or seconds <= 0:
         raise ConfigurationError(f"examples={examples} must be 0 or more, and timeout={timeout} more than 0")
