@@ -40,7 +40,7 @@ import io
 import json
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import redirect_stdout
 from importlib.util import find_spec
 from pathlib import Path
@@ -51,6 +51,7 @@ import click
 import pytest
 
 from orbit_lite.cli.main import cli
+from releases import RELEASES
 from surface import programs_of
 from tests import needs
 
@@ -123,20 +124,28 @@ def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.Fixture
     follow(page, reader, request)
 
 
-def distinct_released_pages() -> Iterator[Any]:
-    """Yield the recorded pages, except those whose blocks run anyway on today's page."""
+def distinct_released_pages(commits: Container[str]) -> Iterator[Any]:
+    """Yield the recorded pages of these releases, except those whose blocks run anyway on today's page."""
     today = {programs_of(page) for page in PAGES}
     for page in RELEASED:
-        if page.read_text(encoding="utf-8") not in today:
-            yield pytest.param(page, marks=MARKS["django-tasks.md"] if page.name == "app-django-tasks.md" else ())
+        if page.parent.name in commits and page.read_text(encoding="utf-8") not in today:
+            marks = MARKS["django-tasks.md"] if page.name == "app-django-tasks.md" else ()
+            yield pytest.param(page, marks=marks, id=f"{page.parent.name}/{page.name}")
 
 
 @pytest.mark.released
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", list(distinct_released_pages()), ids=lambda page: f"{page.parent.name}/{page.name}")
+@pytest.mark.parametrize("page", list(distinct_released_pages(RELEASES[-2:])))
 def test_the_programs_of_a_release_still_run(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     warnings.filterwarnings("ignore", ".* is deprecated: ", DeprecationWarning)
     follow(page, reader, request)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("page", list(distinct_released_pages(RELEASES[:-2])))
+def test_the_programs_of_an_older_release_still_run(page, reader, request):
+    test_the_programs_of_a_release_still_run(page, reader, request)
 
 
 def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
