@@ -48,6 +48,8 @@ log = logging.getLogger("orbit_lite.rpc")
 
 #: Weight of a new sample in the moving average of latencies, as in Orbit-RS.
 EMA_WEIGHT = 0.1
+#: Most methods whose rules for retries an endpoint remembers.
+_MOST_RULES = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,6 +157,7 @@ class PoolEndpoint:
         #: The retry budget. Unless the program has asked for a budget, only callers with a failover spend it.
         self.budget = RetryBudget(policy.config, throttling_of(policy.config))
         self._usual_budget = self.budget if has_budget(policy.config) else RetryBudget(policy.config)
+        self._rules: dict[tuple[str, bool], RetryRules] = {}  # the results of `retry_rules`, for speed
         self.retry_log = LogLimit(LOGGED_RETRIES)
         self._last_backoff = (0.0, 0.0)  # the start and the end of the delay before the last dial that has failed
         self._warnings = LogLimit()
@@ -354,8 +357,13 @@ class PoolEndpoint:
         Args:
             idempotent: treat the method as idempotent even if the settings do not list it.
         """
-        is_idempotent = idempotent or self.policy.config._is_idempotent(path)
-        return RetryRules(path, self.policy, self._usual_budget, is_idempotent)
+        rules = self._rules.get((path, idempotent))
+        if rules is None:
+            is_idempotent = idempotent or self.policy.config._is_idempotent(path)
+            rules = RetryRules(path, self.policy, self._usual_budget, is_idempotent)
+            if len(self._rules) < _MOST_RULES:
+                self._rules[path, idempotent] = rules
+        return rules
 
     # ------------------------------------------------------------ carrying out what was decided
 
