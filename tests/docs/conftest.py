@@ -209,6 +209,14 @@ class Reader:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(self._real(code), encoding="utf-8")
         path.chmod(0o600)  # as tokens and keys need it
+        module = name.removesuffix(".py")
+        if name.endswith(".py") and module in sys.modules and not self._is_own(module):
+            self._patch.delitem(sys.modules, module)  # another test's module would hide the file
+
+    def _is_own(self, module: str) -> bool:
+        """Return whether an imported module comes from the page's folder."""
+        file = getattr(sys.modules[module], "__file__", None)
+        return file is not None and Path(file).is_relative_to(self._folder)
 
     def execute(self, page: Path, line: int, code: str) -> None:
         """Run a program. It is in this process, but has its own `__main__`; tracebacks show lines of the page."""
@@ -311,8 +319,7 @@ class Reader:
         """Stop what still runs, and leave neither the page's modules nor Django's settings to the next page."""
         own_names = {path.stem for path in self._folder.iterdir()}
         for name in [name for name in sys.modules if name.partition(".")[0] in own_names]:
-            file = getattr(sys.modules[name], "__file__", None)
-            if file is not None and Path(file).is_relative_to(self._folder):
+            if self._is_own(name):
                 del sys.modules[name]
         if (conf := sys.modules.get("django.conf")) is not None:
             conf.settings._wrapped = conf.empty

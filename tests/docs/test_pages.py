@@ -39,6 +39,7 @@ import ast
 import io
 import json
 import re
+import sys
 import warnings
 from collections.abc import Container, Iterator
 from contextlib import redirect_stdout
@@ -122,6 +123,13 @@ def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.Fixture
     if page.parent == ROOT / "docs/network":
         reader.use_the_network_wheel()
     follow(page, reader, request)
+
+
+def test_a_page_imports_its_own_file_although_another_test_has_used_the_name(reader, monkeypatch):
+    monkeypatch.setitem(sys.modules, "auction", json)
+    reader.save("auction.py", "PRICE = 10")
+    reader.save("bid.py", "import auction; print('price:', auction.PRICE)")
+    reader.run("the page", "python bid.py", "price: 10")
 
 
 def distinct_released_pages(commits: Container[str]) -> Iterator[Any]:
