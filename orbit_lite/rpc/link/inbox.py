@@ -19,7 +19,7 @@ from orbit_lite.http2.reading import FrameReader
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
-from orbit_lite.rpc.link.settings import ConnectionSettings
+from orbit_lite.rpc.link.settings import SHORT_TURN, ConnectionSettings
 
 __all__ = ["Inbox"]
 
@@ -113,11 +113,9 @@ class Inbox:
         if self._connection.ended is None:
             now = self._loop.time()
             self._connection._note_turn(now)
-            turn = self._connection.settings.turn
-            while True:
-                turn.is_free = False
+            for _ in range(self._connection.settings.turn.steps):
                 self.receive(b"", now)
-                if not (turn.is_free and self._reader.has_more):
+                if not self._reader.has_more or self._loop.time() - now >= SHORT_TURN:
                     break
             transport = self._outbox.transport
             if not self._reader.has_more and transport is not None and not transport.is_closing():

@@ -12,21 +12,25 @@ from orbit_lite.http2.reading import _TURN_REQUESTS
 
 __all__ = ["ConnectionSettings", "client_memory"]
 
+#: The seconds after which a connection takes no further step in its turn.
+SHORT_TURN = 0.03
+
 
 @dataclass(slots=True, eq=False)
 class Turn:
     """What each connection may do in one turn of the event loop. An overloaded server shortens the turn.
 
+    A short turn has as many requests as a usual turn, but in small steps, so that it can end after SHORT_TURN.
+
     Attributes:
-        requests: the most requests that a connection starts.
-        is_free: whether a request of a short turn was shed. That costs little, so its connection goes on.
+        requests: the most requests that a connection starts in one step.
     """
 
     requests: int = _TURN_REQUESTS
-    is_free: bool = False
 
-    def note_shed(self) -> None:
-        self.is_free = self.requests < _TURN_REQUESTS
+    @property
+    def steps(self) -> int:
+        return _TURN_REQUESTS // self.requests
 
     def shorten(self) -> None:
         self.requests = 2

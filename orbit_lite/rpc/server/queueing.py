@@ -68,7 +68,6 @@ class QueueWatch:
                 self.turn.shorten()
             return None
         self.shed += 1
-        self.turn.note_shed()
         if self._warnings.allows(now):
             text = "overloaded: shedding calls that wait longer than max_queue_time, %g s; %d so far"
             log.warning(text, self._shedder.limit, self.shed, extra={"code": LoadShed.orb_code})

@@ -90,6 +90,27 @@ async def test_a_batch_that_is_not_shed_leaves_turns_for_other_clients(stock, co
     assert stock.servers[0].queue.turn.requests == 32
 
 
+async def test_cheap_calls_keep_their_pace_after_a_batch_beside_other_work(stock, connect, block_loop):
+    async def turns_for_cheap_calls():
+        calls = asyncio.create_task(errors_of(write(gateway, 100), 90))
+        turns = 0
+        while not calls.done():
+            block_loop(0.02)
+            await asyncio.sleep(0)
+            turns += 1
+        assert await calls == []
+        return turns
+
+    await stock.start()
+    gateway = await connect()
+    await write(gateway, 100)("connects")
+    usual = await turns_for_cheap_calls()
+    stock.compute = partial(block_loop, 0.04)
+    assert await errors_of(write(await connect(), 100), 250) == []
+    stock.compute = lambda: None
+    assert await turns_for_cheap_calls() <= usual + 2
+
+
 async def test_shed_calls_do_not_use_up_a_short_turn(stock, block_loop):
     await stock.start()
     stock.compute = partial(block_loop, 0.04)
