@@ -31,3 +31,12 @@ def run_recipe(reader):
 def test_a_server_in_a_thread_tells_its_caller_that_the_port_is_taken(run_recipe):
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(IoError, match="cannot listen"):
         run_recipe("embed.md", "Serve in a thread", {'"127.0.0.1", 0': f"*{taken.getsockname()}"})
+
+
+def test_an_upload_that_fails_leaves_the_earlier_file(run_recipe, tmp_path):
+    (tmp_path / "received.bin").write_bytes(b"earlier")
+    # The handler has begun at the last chunk, since a sender cannot be so far ahead.
+    changes = {"3_000_000": "50_000_000", "data=data": "data=data if file.tell() < 50_000_000 else 1 / 0"}
+    with pytest.raises(ZeroDivisionError):
+        run_recipe("streams.md", "Upload a file", changes)
+    assert (tmp_path / "received.bin").read_bytes()[:20] == b"earlier"
