@@ -40,3 +40,30 @@ def test_an_upload_that_fails_leaves_the_earlier_file(run_recipe, tmp_path):
     with pytest.raises(ZeroDivisionError):
         run_recipe("streams.md", "Upload a file", changes)
     assert (tmp_path / "received.bin").read_bytes()[:20] == b"earlier"
+
+
+def test_a_web_application_can_start_twice(run_recipe, reader, capsys):
+    pytest.importorskip("fastapi")
+    reader.run("the server", "orbit-lite run server:Notes &", None)
+    start = "with TestClient(app) as browser:"
+    run_recipe("calls.md", "Call from FastAPI", {start: f"{start} pass\n{start}"})
+    assert "Buy tea 404" in capsys.readouterr().out
+
+
+def test_a_renewed_token_keeps_repeated_metadata(run_recipe, capsys):
+    changes = {
+        "Server([Notes()])": "Server([Notes()], guard=lambda call: print(list(call.metadata.items())))",
+        "NoteId(id=number)": "NoteId(id=number), metadata=[('tag', 'a'), ('tag', 'b')]",
+    }
+    run_recipe("metadata.md", "Renew a token that expires", changes)
+    assert "('tag', 'a'), ('tag', 'b'), ('authorization'" in capsys.readouterr().out
+
+
+def test_a_subscriber_pauses_after_a_stream_that_ends_without_an_error(run_recipe, capsys):
+    changes = {
+        "while True:": "for _ in range(3):",
+        "return  # the server": "# the server",
+        "await asyncio.sleep(": "print('pause', ",
+    }
+    run_recipe("streams.md", "Reconnect and resume", changes)
+    assert capsys.readouterr().out.count("pause") == 3
