@@ -192,8 +192,6 @@ class OrbitError(Exception):
     executed: Executed = Executed.MAYBE
     retryable: bool = False
     _has_met_outage = False
-    _has_waited_in_line = False  # whether the attempt has used up its time in a line, which a retry would join again
-    _redial_wait = 0.0  # seconds that the attempt has waited for the next dial to begin
     _is_bug = False  # whether the program that gets this error has caused it, so that a server must not pass it on
 
     def __init_subclass__(cls, **options: Any) -> None:

@@ -21,7 +21,7 @@ from time import monotonic
 
 from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.errors import BreakerOpen, ConnectionLost, LoadShed, OrbitError, OverloadedError
-from orbit_lite.rpc.client._calls.faults import PendingFault
+from orbit_lite.rpc.client._calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, BreakerState, is_fault
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
@@ -79,7 +79,7 @@ class Admission:
         self.limit.in_flight += is_unary
         return True
 
-    async def admit(self, deadline: float, *, is_unary: bool, path: str = "") -> None:
+    async def admit(self, deadline: float, *, is_unary: bool, path: str = "", holdup: Holdup | None = None) -> None:
         """Wait until a call may begin. Raises BreakerOpen, LoadShed and OverloadedError.
 
         The caller must call `release` at the end of a unary call.
@@ -87,8 +87,10 @@ class Admission:
         Args:
             deadline: the call's deadline in monotonic seconds, or inf.
             path: the call's method.
+            holdup: records why the call was refused.
         """
         now = monotonic()
+        holdup = holdup or Holdup()
         if not self.breaker.admit(now) and not self.breaker.spares(path):
             self._refused["open"] += 1
             problem = f"the breaker is open for {self.breaker.probe_at - now:.1f} s more, after: {self._last_fault}"
@@ -108,9 +110,8 @@ class Admission:
             setting = "the server's max_queue_time or max_thread_wait"
             if self.config.latency_tolerance is not None:
                 setting = f"latency_tolerance, or {setting}"
-            refusal = LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn ({setting})", peer=self._url)
-            refusal._has_waited_in_line = True
-            raise refusal from None
+            holdup.has_waited_in_line = True
+            raise LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn ({setting})", peer=self._url) from None
 
     async def _wait(self) -> None:
         place = cancel_before_close(asyncio.get_running_loop().create_future())
@@ -182,7 +183,7 @@ class Admission:
         calls: int,
         was_answered: bool,
         path: str = "",
-        pending: PendingFault | None = None,
+        record: AttemptRecord | None = None,
     ) -> None:
         """Update the circuit breaker and the concurrency limit after a call that was sent has failed.
 
@@ -191,19 +192,19 @@ class Admission:
             calls: the number of calls in flight to the endpoint.
             was_answered: whether the endpoint itself sent the error.
             path: the call's method.
-            pending: if the call may be retried, this keeps the failure from the breaker until that is decided.
+            record: if the call may be retried, this keeps the failure from the breaker until that is decided.
         """
         if was_shed(error):
             self.limit.overloaded(started, monotonic(), calls)
             self.is_active = True
         if is_fault(error, self.config):
             report = partial(self._count_fault, error, started, path)
-            if pending is None:
+            if record is None:
                 report(is_final=True)
                 return
             if self.breaker.state(monotonic()) is BreakerState.HALF_OPEN:  # a probe counts even if it is retried
                 report(is_final=False)
-            pending.keep_fault(report)
+            record.keep_fault(report)
         elif was_answered:
             self.succeeded(started)
 

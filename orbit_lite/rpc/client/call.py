@@ -576,7 +576,7 @@ class ClientCall(Generic[Q, R]):
                 await self._enter_interceptors()
             self._start_replay()
 
-        cast("AttemptChannel", failed.caller)._fault = attempts
+        cast("AttemptChannel", failed.caller)._record = attempts
         failed.report()
         failed.release()
         if reenters:

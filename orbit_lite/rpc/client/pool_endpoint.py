@@ -23,6 +23,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES, RetryRules
+from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import MAX_WAITING, Assignment, Postponed, Slot, Waiter
 from orbit_lite.rpc.client.breaker import BreakerState
@@ -213,7 +214,9 @@ class PoolEndpoint:
             self.carry_out()
         return slot
 
-    async def acquire(self, avoid: Slot | None = None, deadline: Deadline | None = None) -> Slot:
+    async def acquire(
+        self, avoid: Slot | None = None, deadline: Deadline | None = None, holdup: Holdup | None = None
+    ) -> Slot:
         """Wait for a connection for one call, and return it. Pass it to `release` when the call ends.
 
         Raises ConnectError and OverloadedError.
@@ -224,6 +227,7 @@ class PoolEndpoint:
                 if no connection is usable, and the backoff
                 delays the next dial beyond the deadline, ConnectError is raised at once. This method does not time
                 out at the deadline, so the caller must enforce it.
+            holdup: records what the call has waited for in vain.
         """
         if self._is_closed:
             raise self._closed_error()
@@ -242,12 +246,13 @@ class PoolEndpoint:
         except OverloadedError as error:
             raise error.at(peer=self.endpoint.url) from None
         if isinstance(verdict, Waiter):
+            holdup = holdup or Holdup()
             try:
                 if len(self.assignment.waiting) > MAX_WAITING:
-                    return await self._wait_in_long_line(verdict, Deadline.min(deadline, current_deadline()))
+                    return await self._wait_in_long_line(verdict, Deadline.min(deadline, current_deadline()), holdup)
                 return await self._wait(verdict)
-            except ConnectError as error:
-                error._redial_wait = self.redial_wait(now)
+            except ConnectError:
+                holdup.redial_wait = self.redial_wait(now)
                 raise
         self.carry_out()
         if isinstance(verdict, Postponed):
@@ -260,16 +265,15 @@ class PoolEndpoint:
         start, end = self._last_backoff
         return max(0.0, end - max(start, since))
 
-    async def _wait_in_long_line(self, waiter: Waiter, deadline: Deadline | None) -> Slot:
+    async def _wait_in_long_line(self, waiter: Waiter, deadline: Deadline | None, holdup: Holdup) -> Slot:
         """Wait for at most half of the call's time, so that an overloaded server gets calls that it can answer."""
         try:
             async with asyncio.timeout(None if deadline is None else deadline.remaining() / 2):
                 return await self._wait(waiter)
         except TimeoutError:
             problem = f"the call waited behind {MAX_WAITING} others for half of its timeout"
-            refusal = OverloadedError(f"{problem} (max_connections_per_endpoint)", peer=self.endpoint.url)
-            refusal._has_waited_in_line = True
-            raise refusal from None
+            holdup.has_waited_in_line = True
+            raise OverloadedError(f"{problem} (max_connections_per_endpoint)", peer=self.endpoint.url) from None
 
     def explain_wait(self) -> str:
         """Return the limit that has kept an expired call from being sent, and warn of it. Else return ""."""

@@ -15,7 +15,7 @@ from orbit_lite.errors import Executed, OrbitError, Status
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._call_methods import CallMethods
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
-from orbit_lite.rpc.client._calls.faults import PendingFault
+from orbit_lite.rpc.client._calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.assignment import Slot
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
@@ -49,12 +49,12 @@ class PooledChannel(CallMethods):
         avoid: a connection on which a call has failed. It is used only if there is no other.
     """
 
-    __slots__ = ("_endpoint", "_fault", "_retry", "avoid", "is_committed", "last", "target")
+    __slots__ = ("_endpoint", "_record", "_retry", "avoid", "is_committed", "last", "target")
 
     def __init__(self, endpoint: PoolEndpoint, *, retry: bool = False, avoid: Slot | None = None) -> None:
         self._endpoint = endpoint
         self._retry = retry
-        self._fault: PendingFault | None = None
+        self._record: AttemptRecord | None = None
         self.avoid = avoid
         self.last: Slot | None = None
         """The connection of the last call."""
@@ -149,12 +149,12 @@ class PooledChannel(CallMethods):
         attempts: PoolAttempts | None = None,
     ) -> Coroutine[Any, Any, Any]:
         """Retry a unary call if it certainly did not run, or is idempotent. Otherwise raise its error."""
-        fault = sender._fault or PendingFault()
+        record = sender._record or AttemptRecord()
         if not isinstance(error, OrbitError):  # an interceptor has raised it
-            fault.report_fault()
+            record.report_fault()
             raise  # noqa: PLE0704  # `reply_of` is handling the error
         attempts = attempts or self._attempts_of(unary.method, Deadline(at))
-        fault.pass_fault(attempts)
+        record.hand_over(attempts)
         return attempts.run(partial(attempts.ask, unary, request, metadata), after=error)
 
     # ---------------------------------------------------------------- for `reply_of`
@@ -203,7 +203,7 @@ class PooledChannel(CallMethods):
         """
         caller = _PooledCaller(self, unary.path, at, started, unary.stats)
         if self._retry:
-            caller._fault = PendingFault()  # for `_retry_after`
+            caller._record = AttemptRecord()  # for `_retry_after`
         caller.slot = None if exchange is None else exchange.ticket
         return caller
 
@@ -262,10 +262,11 @@ class _PooledCaller:
     __slots__ = (
         "_channel",
         "_endpoint",
-        "_fault",
+        "_holdup",
         "_is_admitted",
         "_is_reserved",
         "_path",
+        "_record",
         "_sent",
         "_started",
         "_stats",
@@ -277,7 +278,8 @@ class _PooledCaller:
     def __init__(self, channel: PooledChannel, path: str, at: float, started: float, stats: MethodStats | None) -> None:
         self._endpoint = channel._endpoint
         self._path = path
-        self._fault: PendingFault | None = None  # set by code that may retry this call
+        self._record: AttemptRecord | None = None  # set by code that may retry this call
+        self._holdup: Holdup | None = None
         self.target = channel.target
         self._channel = channel
         self.at = at
@@ -331,13 +333,14 @@ class _PooledCaller:
             endpoint.release(avoid)
             endpoint.check_resend(avoid.connection)
         deadline = None if self.at == inf else Deadline(self.at)
+        holdup = self._holdup = Holdup()
         if self._needs_admission(headers):
             endpoint.claim_loop()
             first = Deadline.min(deadline, current_deadline())
             expires = inf if first is None else first.at
-            await endpoint.admission.admit(expires, is_unary=self._stats is not None, path=self._path)
+            await endpoint.admission.admit(expires, is_unary=self._stats is not None, path=self._path, holdup=holdup)
             self._is_admitted, self._sent = True, time.monotonic()
-        slot = self.slot = self._channel.last = await endpoint.acquire(avoid, deadline)
+        slot = self.slot = self._channel.last = await endpoint.acquire(avoid, deadline, holdup)
         if self._needs_admission(headers):  # the overload has begun while the call waited for a connection
             return await self.open_stream(headers, end=end)
         return await slot.connection.open_stream(headers, end=end)
@@ -364,15 +367,17 @@ class _PooledCaller:
                 observer.call_ended(status, stream, error, self._started, self._stats is not None)
 
     def _settle(self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None) -> None:
-        """Tell the endpoint's circuit breaker and concurrency limit how the call ended."""
+        """Tell the endpoint's breaker and concurrency limit, and the call's record, how the call ended."""
         admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._stats is not None
+        record = self._record or self._channel._record
+        if error is not None and record is not None:
+            record.holdup = self._holdup
         if error is not None and stream is not None:
             self._channel.is_committed = stream.head is not None and not stream.is_head_only
             if self._is_admitted is not False:
                 calls = self._endpoint.assignment.open_calls + 1
-                pending = self._fault or self._channel._fault
                 admission.failed(
-                    error, self._sent, calls=calls, was_answered=stream.receive_ended, path=self._path, pending=pending
+                    error, self._sent, calls=calls, was_answered=stream.receive_ended, path=self._path, record=record
                 )
         elif status is Status.OK:
             admission.succeeded(self._sent, is_limited=is_limited)

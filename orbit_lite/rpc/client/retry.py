@@ -22,6 +22,7 @@ from typing import NamedTuple
 from orbit_lite import _compat
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import BreakerOpen, ConnectError, ConnectionLost, Executed, OrbitError, Status, TimeoutError
+from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.rpc_config import DefaultValue, RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
 from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
@@ -274,7 +275,14 @@ class Retries:
         return limit
 
     def delay(
-        self, error: OrbitError, *, remaining: float, has_other: bool, is_committed: bool, draw: float
+        self,
+        error: OrbitError,
+        *,
+        remaining: float,
+        has_other: bool,
+        is_committed: bool,
+        draw: float,
+        holdup: Holdup | None = None,
     ) -> float | None:
         """Return the seconds before the next attempt, or None if the call has failed for good.
 
@@ -285,8 +293,11 @@ class Retries:
             has_other: whether there is an endpoint that the call has not tried.
             is_committed: whether the server sent response headers before the error.
             draw: a random number from 0 to 1, for jitter.
+            holdup: what has kept the attempt from being sent.
         """
-        verdict = self._decide(error, remaining=remaining, has_other=has_other, is_committed=is_committed, draw=draw)
+        verdict = self._decide(
+            error, holdup or Holdup(), remaining=remaining, has_other=has_other, is_committed=is_committed, draw=draw
+        )
         if not isinstance(verdict, Withheld):
             return verdict
         if verdict.value not in getattr(error, "__notes__", ()):  # `pool.call` may enclose another loop of retries
@@ -294,7 +305,7 @@ class Retries:
         return None
 
     def _decide(
-        self, error: OrbitError, *, remaining: float, has_other: bool, is_committed: bool, draw: float
+        self, error: OrbitError, holdup: Holdup, *, remaining: float, has_other: bool, is_committed: bool, draw: float
     ) -> float | Withheld | None:
         policy, rule = self._policy, self._rule
         retries = policy.transport.retry_attempts
@@ -307,7 +318,7 @@ class Retries:
             return 0.0
         if isinstance(error, BreakerOpen):
             return None
-        if error._has_waited_in_line and not self._was_limited:  # else the line took only one attempt's time
+        if holdup.has_waited_in_line and not self._was_limited:  # else the line took only one attempt's time
             return Withheld.DEADLINE
         self._failures += 1
         may_run_twice = self._idempotent if rule is None else error.code in rule.codes and not is_committed
@@ -316,11 +327,11 @@ class Retries:
         if (isinstance(error, ConnectionLost) or has_stopped) and has_other and may_run_twice:
             return 0.0 if self._failures <= (retries if rule is None else rule.attempts - 1) else None
         if rule is None:
-            return self._by_policy(error, remaining, draw)
+            return self._by_policy(error, holdup, remaining, draw)
         verdict = self._by_rule(rule, error, remaining, draw)
         return None if is_committed else verdict
 
-    def _by_policy(self, error: OrbitError, remaining: float, draw: float) -> float | Withheld | None:
+    def _by_policy(self, error: OrbitError, holdup: Holdup, remaining: float, draw: float) -> float | Withheld | None:
         """Decide on a retry by the settings."""
         verdict = self._policy._decide(
             error,
@@ -333,8 +344,8 @@ class Retries:
         )
         if verdict is None or isinstance(verdict, Withheld):
             return verdict
-        self._waited += error._redial_wait
-        if error._redial_wait and self._waited >= self._whole_backoff():
+        self._waited += holdup.redial_wait
+        if holdup.redial_wait and self._waited >= self._whole_backoff():
             return Withheld.BACKOFF
         self._waited += verdict
         return verdict

@@ -18,7 +18,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.rpc._log_limit import LogLimit
-from orbit_lite.rpc.client._calls.faults import PendingFault
+from orbit_lite.rpc.client._calls.record import AttemptRecord
 from orbit_lite.rpc.client.retry import Retries, Retry, RetryBudget, RetryPolicy
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.wire.metadata import ATTEMPTS_METADATA, Metadata
@@ -30,9 +30,9 @@ LOGGED_RETRIES = 10
 
 
 class AttemptChannel(Protocol):
-    """The channel of one attempt. While it has a `_fault`, its calls leave their failures there."""
+    """The channel of one attempt. While it has a `_record`, its calls leave their failures there."""
 
-    _fault: PendingFault | None
+    _record: AttemptRecord | None
 
 
 C = TypeVar("C", bound=AttemptChannel)
@@ -55,7 +55,7 @@ class RetryRules(NamedTuple):
     rule: Retry | None = None
 
 
-class Attempts(PendingFault, ABC, Generic[C]):
+class Attempts(AttemptRecord, ABC, Generic[C]):
     """Runs the attempts of one call: picks a channel for each attempt, and retries after a failure.
 
     The type parameter `C` is the class of these channels.
@@ -130,7 +130,7 @@ class Attempts(PendingFault, ABC, Generic[C]):
                 try:
                     channel = await self.pick()
                     self.begin(channel)
-                    channel._fault = self if is_whole else None
+                    channel._record = self if is_whole else None
                     result = await attempt(channel)
                 except OrbitError as error:
                     self.channel = channel
@@ -141,7 +141,7 @@ class Attempts(PendingFault, ABC, Generic[C]):
                     return result
                 finally:
                     if channel is not None:
-                        channel._fault = None  # the function of `pool.call` may keep its channel
+                        channel._record = None  # the function of `pool.call` may keep its channel
         finally:
             if self._report is not None:
                 self.report_fault()
@@ -197,7 +197,9 @@ class Attempts(PendingFault, ABC, Generic[C]):
             has_other=has_other,
             is_committed=self.has_response_headers(),
             draw=random.random(),
+            holdup=self.holdup,
         )
+        self.holdup = None
         self.complete(error)
         if delay is not None:
             if has_other:

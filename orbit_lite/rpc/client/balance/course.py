@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
+from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client.balance.attempts import Hedges
 from orbit_lite.rpc.client.balance.group import EndpointGroup
 from orbit_lite.rpc.client.balance.hedging import hedge
@@ -47,8 +48,14 @@ class Course(Attempts[PooledChannel]):
         group = self.plan.group
         member = group.pick_now(monotonic(), self.tried)
         if member is None or not member.is_ready:
+            self.holdup = Holdup()
             member = await group.wait(
-                member, self.deadline, self.tried, for_ready=self.plan.rules.wait_for_ready, path=self.rules.path
+                member,
+                self.deadline,
+                self.tried,
+                for_ready=self.plan.rules.wait_for_ready,
+                path=self.rules.path,
+                holdup=self.holdup,
             )
         return self.channel_to(member)
 
@@ -83,6 +90,7 @@ class Course(Attempts[PooledChannel]):
             member = self.tried[-1]
             if error.retryable and not member.is_ready and member.pooled.endpoint.web_prefix is not None:
                 self.count -= 1  # nothing was sent
+                self.holdup = None
                 return 0.0
         return super()._delay_after(error)
 

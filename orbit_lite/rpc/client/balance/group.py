@@ -23,6 +23,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES
+from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client._outage import WaitingCalls
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
@@ -55,11 +56,13 @@ class _Call:
         began: when the wait began, in monotonic seconds.
         member: the endpoint for whose dial the call waits, or None if it waits for any endpoint.
         path: the call's method, if it is known.
+        holdup: records what the call has waited for in vain.
     """
 
     began: float
     member: Member | None
     path: str | None
+    holdup: Holdup
 
 
 class EndpointGroup:
@@ -158,6 +161,7 @@ class EndpointGroup:
         *,
         for_ready: bool = False,
         path: str | None = None,
+        holdup: Holdup | None = None,
     ) -> Member:
         """Wait until an endpoint is ready for a call, and return it. Raises ConnectError and DeadlineExceeded.
 
@@ -170,8 +174,9 @@ class EndpointGroup:
             deadline: in monotonic seconds.
             for_ready: keep waiting even if all endpoints have failed.
             path: the call's method, which an open breaker may spare.
+            holdup: records what the call has waited for in vain.
         """
-        with self._waiting.joined_by(_Call(monotonic(), member, path)) as call:
+        with self._waiting.joined_by(_Call(monotonic(), member, path, holdup or Holdup())) as call:
             if not for_ready:
                 self._failing_fast[call] = None
             try:
@@ -214,10 +219,9 @@ class EndpointGroup:
 
     def _connect_error(self, call: _Call) -> ConnectError:
         """Return the error of a call that has waited for the dials of all endpoints in vain."""
-        error = ConnectError(self.problems(), peer=self.name)
         waits = [member.pooled.redial_wait(call.began) for member in self.members.values()]
-        error._redial_wait = max(waits, default=0.0)
-        return error
+        call.holdup.redial_wait = max(waits, default=0.0)
+        return ConnectError(self.problems(), peer=self.name)
 
     def _is_pending(self, since: float) -> bool:
         """Return whether a call that waits for a ready endpoint has reason to keep waiting.

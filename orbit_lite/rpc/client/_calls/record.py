@@ -1,0 +1,62 @@
+"""The record of one call's attempts: what the decision on a retry must know, and no error says. Without I/O."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class Report(Protocol):
+    """Tells an endpoint's breaker of one failed attempt."""
+
+    def __call__(self, *, is_final: bool) -> None: ...
+
+
+class Holdup:
+    """What has kept one attempt from being sent. The code that raises the attempt's error fills this in.
+
+    Attributes:
+        redial_wait: the seconds that the attempt has waited for the next dial to begin.
+        has_waited_in_line: whether the attempt has used up its time in a line, which a retry would join again.
+    """
+
+    redial_wait = 0.0
+    has_waited_in_line = False
+
+
+class AttemptRecord:
+    """What the failed attempts of one call have met.
+
+    A breaker counts calls, and not attempts. So the record keeps the latest fault from the breaker until the retry is
+    decided. The code that decides owns the record, and must end with `report_fault` or `forget_fault`.
+
+    Attributes:
+        holdup: what has kept the latest attempt from being sent, until the retry is decided.
+    """
+
+    holdup: Holdup | None = None
+    _report: Report | None = None
+
+    def keep_fault(self, report: Report) -> None:
+        """Keep a failure. An earlier failure is reported now, since the program has gone on without a retry."""
+        self.report_fault()
+        self._report = report
+
+    def report_fault(self, *, is_final: bool = True) -> None:
+        """Count the failure against its endpoint.
+
+        Args:
+            is_final: False if the call goes on at another endpoint.
+        """
+        if self._report is not None:
+            self._report(is_final=is_final)
+            self._report = None
+
+    def forget_fault(self) -> None:
+        """Drop the failure, because the call is retried at the same endpoint."""
+        self._report = None
+
+    def hand_over(self, heir: AttemptRecord) -> None:
+        """Move all that is recorded to `heir`, which goes on with the call."""
+        heir.holdup = self.holdup
+        heir._report = self._report
+        self._report = None
