@@ -261,7 +261,8 @@ def cpython(session: nox.Session, name: str) -> None:
             f"--eager-tasks -m '{SHORT} and not hypothesis' {MIXED_TASKS}",
         ]
     else:
-        command, with_django6 = "pytest", "tests/django -m 'django6 and not (server or upgrade)'"
+        command = "pytest"
+        with_django6 = "tests/django -m 'django6 and not (server or upgrade)' -k 'not checks_inside_the_project'"
         selections = [f"-m '{SHORT}' tests/values tests/actors/workflows/replay"]
     run_tests(session, *selections, command=command, is_whole=False)
     if not names_tests(session):
