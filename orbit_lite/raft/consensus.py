@@ -102,6 +102,7 @@ class RaftConsensus:
         self._machines = Machines(machines or {}, max_sessions=self.config.max_sessions)
         self._observers = Observers()
         self._first_seen = FirstSeen(_CLIENTS * self.config.max_sessions)
+        self._machines.sessions._on_forget = self._first_seen._pin
         self._own_sessions = OwnSessions(str(node_id), random.SystemRandom().getrandbits(40))
         #: Machines whose commands get no session by default, since they or their callers recognise repetitions.
         self._sessionless = {LiteKind.DIRECTORY, *self._machines.large}
@@ -377,9 +378,9 @@ class RaftConsensus:
                 example after a crash.
             seq: a number that grows with each new command of that client. A number that was used before returns the
                 earlier result, and applies nothing.
-            since: the `applied_index` of any node, read before the client's first command. Pass it if you may repeat
-                the call on another node. The default is this node's commit index at the time when it first saw the
-                client.
+            since: the `applied_index` of any node after its `read`, taken before the client's first command. Pass it
+                if you may repeat the call on another node, or after this node's restart. The default is this node's
+                commit index at the time when it first saw the client, or a later index if this node lagged then.
             version: the `command_version` that a machine needs for this command.
             timeout: the most seconds to wait.
             kind: deprecated, as is a call without `machine`.
@@ -407,8 +408,14 @@ class RaftConsensus:
         data = bytes(data)  # the log keeps it, so it must not change
         check_size(data, client, self.config.max_entry_bytes)
         driver = self._running()
+        seen = None
         if client:
-            since = self._first_seen.of(client, driver.core.commit) if since is None else since
+            record = self._first_seen._record(client, driver.core.commit)
+            if since is None:
+                seen = record
+                since = record.since
+            else:
+                record.is_pinned = True  # nothing keeps track of this call's outcome
             # No client has entry 1. 0 is for release f0ac31c, which knows no `since`.
             since = 0 if is_shared_with_first_release(self.store) else max(since, 1)
         command = LiteCommand(machine, client, seq, data, since or 0)
@@ -421,6 +428,8 @@ class RaftConsensus:
                 if (name := version_name(machine, version)) not in self._machines.kinds:
                     raise ConfigurationError(f"{self.node_id}: state machine {machine!r} has no version {version}")
                 await requests.introduce(name, deadline)
+            if seen is not None and since:
+                return await requests._propose_for(seen, command, deadline)
             if client or machine in self._sessionless or is_shared_with_first_release(self.store):
                 return await requests.propose(command, deadline)
             return await requests.propose_once(machine, data, self._own_sessions, deadline)

@@ -388,6 +388,7 @@ class Machines:
             if not isinstance(machine, LargeStateMachine):
                 with as_failure_of(name, f"restore snapshot {index}"):
                     machine.restore(state)
+        loaded.sessions._on_forget = self._sessions._on_forget
         self._sessions, self._last = loaded.sessions, loaded.last
         self.used |= loaded.states.keys() | loaded.last.keys()
         self.index, self.term = index, loaded.meta.term

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from orbit_lite.errors import ParseError, quote
+from orbit_lite.raft._waiting import Sleepers
 from orbit_lite.raft.core.errors import SessionForgotten
 
 __all__ = ["WINDOW", "FirstSeen", "Sessions"]
@@ -68,6 +69,8 @@ class Sessions:
         self._forgotten = 0  # index of the last entry of any forgotten session
         #: Whether a command has named an index.
         self.has_indices = False
+        #: Called with the name of each client that the table forgets.
+        self._on_forget: Callable[[str], None] = lambda _: None
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -115,13 +118,16 @@ class Sessions:
 
     def _new(self, client: str, seq: int, since: int) -> _Session:
         if since < self._forgotten:
-            raise SessionForgotten(
+            refusal = SessionForgotten(
                 f"proposal {seq} of {quote(client)!r}: {self._limit} other clients came since, so nobody knows whether "
                 "it was applied before. If it was not, make it again under a new name"
             )
+            refusal._is_for_since = True
+            raise refusal
         if len(self._sessions) >= self._limit:
             oldest = next(iter(self._sessions))
             self._forgotten = self._sessions.pop(oldest).last
+            self._on_forget(oldest)
         return _Session()
 
     def dump(self, *, for_first_release: bool = False) -> bytes:
@@ -173,6 +179,23 @@ class Sessions:
         self.has_indices = any(session.last for session in sessions.values())
 
 
+@dataclass(slots=True)
+class SeenClient:
+    """What a node knows of a client that has proposed through it.
+
+    Attributes:
+        since: the `since` for the client's calls that pass none.
+        is_pinned: whether a command of the client may have been applied. From then on, `since` must not change.
+        open_calls: how many calls are under way with this `since`.
+        renewal: the calls that wait for a new `since`. It exists from a refusal until the open calls have ended.
+    """
+
+    since: int
+    is_pinned: bool = False
+    open_calls: int = 0
+    renewal: Sleepers | None = None
+
+
 class FirstSeen:
     """Remembers, for each client, what the commit index was when this node first saw a proposal of that client.
 
@@ -185,7 +208,7 @@ class FirstSeen:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._indices: dict[str, int] = {}  # least recently used first
+        self._clients: dict[str, SeenClient] = {}  # least recently used first
 
     def of(self, client: str, commit: int) -> int:
         """Return the commit index at the client's first proposal.
@@ -193,11 +216,21 @@ class FirstSeen:
         Args:
             commit: the current commit index, which is recorded if the client is new.
         """
-        index = self._indices.pop(client, commit)
-        self._indices[client] = index
-        if len(self._indices) > self._limit:
-            del self._indices[next(iter(self._indices))]
-        return index
+        return self._record(client, commit).since
+
+    def _record(self, client: str, commit: int) -> SeenClient:
+        """Return the client's record. The record of a new client begins at the commit index `commit`."""
+        seen = self._clients.pop(client, None) or SeenClient(commit)
+        self._clients[client] = seen
+        if len(self._clients) > self._limit:
+            oldest = next(iter(self._clients))
+            self._clients.pop(oldest).is_pinned = True  # its open calls would not learn of the client's later calls
+        return seen
+
+    def _pin(self, client: str) -> None:
+        """Note that a command of the client may have been applied, through whichever node."""
+        if client in self._clients:
+            self._clients[client].is_pinned = True
 
 
 class OwnSession:

@@ -97,6 +97,7 @@ class SessionForgotten(ClusterError):
     code = Status.OUT_OF_RANGE
     orb_code = "ORB-3011"
     executed = Executed.MAYBE
+    _is_for_since = False  # whether the client is unknown, and its `since` is too old to show that it is new
 
 
 class ChangeRefused(ClusterError):
