@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 import click
+from click.core import ParameterSource
 
 from orbit_lite.cli._node.quick import is_serving
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
@@ -32,10 +34,12 @@ _POLL_INTERVAL = 1.0  # seconds between checks of a server without the Watch met
 #: What may set a node's address, besides the variables for its port. The files are those of `loading.SEARCH_PATH`.
 _SETTINGS = ("ORBIT_CONFIG", "ORBIT_BIND")
 _FILES = ("config/orbit-lite.toml", "/etc/orbit/orbit-lite.toml")
+#: HOST:PORT, a URL or a Unix socket. No name of a protobuf service has a colon.
+_ADDRESS = re.compile(r".+:[0-9]+|https?://.+|unix:.+")
 
 
 @click.command(short_help="Check whether a server or node is serving.")
-@click.argument("service", default="")
+@click.argument("service", metavar="[SERVICE | HOST:PORT]", default="")
 @click.option("--watch", is_flag=True, help="Keep running and print every change.")
 @endpoint_option
 @timeout_option
@@ -43,6 +47,7 @@ _FILES = ("config/orbit-lite.toml", "/etc/orbit/orbit-lite.toml")
 def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json: bool) -> int:
     """Check whether a gRPC server or a node, or one SERVICE of it, is serving. If not, say why.
 
+    HOST:PORT is short for --endpoint HOST:PORT. Beside --endpoint, the argument is always a SERVICE.
     The services `readiness` and `liveness` are for orchestrators: a node that is not live needs a restart.
     Without --endpoint, it finds the port as `serve` does: by ORBIT_GRPC_PORT, the configuration file, or PORT.
 
@@ -51,6 +56,11 @@ def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json:
       0  serving          1  bad arguments      2  no connection
       3  the call failed  4  not serving
     """
+    context = click.get_current_context()
+    if _ADDRESS.fullmatch(service) and context.get_parameter_source("endpoint") is not ParameterSource.COMMANDLINE:
+        endpoint = service
+        service = ""
+        context.set_parameter_source("endpoint", ParameterSource.COMMANDLINE)  # so that no other node is looked for
     served = _served_endpoint()
     endpoint = served or endpoint
     if not watch and not has_cluster_file() and is_serving(served or probed(endpoint), service):

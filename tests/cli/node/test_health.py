@@ -24,6 +24,18 @@ def test_a_serving_node_is_0(orbit: Orbit, node: dict[str, Any]) -> None:
         assert (told.status, told.out, told.err) == (0, "SERVING\n", "")
 
 
+def test_an_address_in_place_of_a_service_is_asked(orbit, node, monkeypatch):
+    address = node["url"].removeprefix("http://")
+    for variable, elsewhere in ("ORBIT_GRPC_PORT", "1"), ("ORBIT_ENDPOINT", "127.0.0.1:1"):
+        monkeypatch.setenv(variable, elsewhere)
+        for form in address, node["url"]:
+            assert orbit("health", form, "--json").document == {"service": "", "status": "SERVING"}
+    monkeypatch.setenv("ORBIT_ENDPOINT", node["url"])
+    assert orbit("health", "127.0.0.1:1").status == 2
+    assert orbit("health", "unix:missing.sock").status == 2
+    assert orbit("health", "db:5432", "-e", address).out == "SERVICE_UNKNOWN\n"
+
+
 def test_with_json_the_status_is_json(orbit: Orbit, node: dict[str, Any]) -> None:
     told = orbit("health", "-e", node["url"], "--json")
     assert told.document == {"service": "", "status": "SERVING"}
