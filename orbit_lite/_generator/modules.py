@@ -23,6 +23,13 @@ DESCRIPTORS = "descriptors.binpb"
 #: Shows that a module may be overwritten. Our modules contain this text, and so do those of betterproto's plugin.
 GENERATED_NOTICE = "# This file has been @generated"
 
+#: The lines of a header that turn off ruff's rules and the formatter. The first line leaves on the rules about such
+#: comments themselves, which the second line names.
+TOOL_COMMENTS = "# ruff: noqa\n# ruff: noqa: PGH004, RUF105\n# fmt: off\n"
+
+#: The content of an __init__.py that only makes its folder a package. Some of ruff's rules fail even an empty file.
+BARE_INIT = TOOL_COMMENTS.removesuffix("# fmt: off\n").encode()
+
 _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
     pb.EnumDescriptorProto: enum_class,
     pb.DescriptorProto: message_class,
@@ -42,7 +49,7 @@ def files_of(
     files = {Path(DESCRIPTORS): schema.descriptor_set}
     for package in schema.packages.values():
         for folder in Path(*package.path).parents:
-            files.setdefault(folder / "__init__.py", b"")
+            files.setdefault(folder / "__init__.py", BARE_INIT)
         files[Path(*package.path, "__init__.py")] = _module(Scope(schema, package)).encode()
     return files
 
@@ -66,7 +73,7 @@ def _module(scope: Scope) -> str:
         lines = [f"{statement} as {scope.imports[statement]}" for statement in unexecuted]
         classes.insert(0, block(f"if {scope.module('typing')}.TYPE_CHECKING", lines))
     imports = sorted(f"{statement} as {scope.imports[statement]}" for statement in scope.executed)
-    head = [f"{GENERATED_NOTICE} by orbit-lite. DO NOT EDIT!", "# sources:"]
+    head = [f"{GENERATED_NOTICE} by orbit-lite. DO NOT EDIT!", *TOOL_COMMENTS.splitlines(), "# sources:"]
     head += [f"#   {quote(name, 1000)}" for name in package.files]
     head += ["", *(line for line in imports if line.startswith("import "))]
     # Packages may import each other, so each defines its own classes first.

@@ -19,7 +19,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from orbit_lite._generator import library
-from orbit_lite._generator.modules import DESCRIPTORS, GENERATED_NOTICE, files_of, sources_of
+from orbit_lite._generator.modules import BARE_INIT, DESCRIPTORS, GENERATED_NOTICE, TOOL_COMMENTS, files_of, sources_of
 from orbit_lite._system.files import check_name
 from orbit_lite.codec import DecodeError, decode
 from orbit_lite.codec.descriptors import FileSet
@@ -81,7 +81,7 @@ def generate(
         )
         said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if done.returncode:
-            said += _advice_on_google_files(done.stderr, include)
+            said += _advice_on_google_files(done.stderr, include) or _advice_on_imports(done.stderr, found, include)
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
         names = [_import_name(path, include) for path in found]
         files = from_descriptor_set(output, names, nullable=nullable, standalone=standalone).files
@@ -99,6 +99,32 @@ def _advice_on_google_files(errors: str, include: Sequence[Path]) -> list[str]:
     folder = sysconfig.get_path("purelib") if installed is None else os.path.abspath(installed)
     options = " ".join(f'-I "{path}"' for path in (*include, folder))  # any -I replaces the default
     return [f"The package googleapis-common-protos has google/api/ and google/rpc/: {install}pass {options}"]
+
+
+def _advice_on_imports(errors: str, sources: Sequence[str], include: Sequence[Path]) -> list[str]:
+    """Return a line on the -I for an imported file that protoc misses, or else no line.
+
+    The file is looked for in the folders around the sources, and up to two levels below the current folder.
+    """
+    missing = re.search(r"^(.+): File not found", errors, re.MULTILINE)
+    if missing is None:
+        return []
+    name = missing[1]
+    around = [folder for source in sources for folder in Path(source).parents]
+    for folder in (*around, *sorted(Path().glob("*/")), *sorted(Path().glob("*/*/"))):
+        if os.path.isfile(folder / name):
+            # The first -I that contains a source decides its name, which must be the name in the imports.
+            options = " ".join(f'-I "{path}"' for path in (_shortened(folder), *include))
+            return [f"Imports are looked up only in the folders of -I: pass {options}"]
+    return [f"Imports are looked up only in the folders of -I: add a -I for the folder that has {quote(name)}"]
+
+
+def _shortened(folder: Path) -> str:
+    """Return a folder's path relative to the current folder, if it has such a path."""
+    try:
+        return os.path.relpath(folder)
+    except ValueError:  # on Windows, it is on another drive
+        return str(folder)
 
 
 def from_descriptor_set(
@@ -177,8 +203,11 @@ def read_tree(root: Path) -> dict[Path, bytes]:
     }
 
 
-def state_of(target: Path, content: bytes) -> str:
+def state_of(target: Path, content: bytes, *, needs_tool_comments: bool = True) -> str:
     """Compare a file on disk with its newly generated content.
+
+    Args:
+        needs_tool_comments: False if a module is up to date without the comments for ruff, as release 0.11.0 wrote it.
 
     Returns:
         "missing", "differs", or "" if the file is up to date.
@@ -192,10 +221,12 @@ def state_of(target: Path, content: bytes) -> str:
         return "missing"
     except OSError as error:
         raise IoError(f"cannot read {quote(str(target))!r}: {error.strerror}") from error
-    # An empty __init__.py only makes its folder a package, so any existing __init__.py will do.
-    if found == content or (target.suffix == ".py" and not content):
+    # A bare __init__.py only makes its folder a package, so any existing __init__.py will do.
+    if content in (found, BARE_INIT):
         return ""
-    if target.suffix == ".py" and found.strip() and GENERATED_NOTICE.encode() not in found:
+    if not needs_tool_comments and found == content.replace(TOOL_COMMENTS.encode(), b"", 1):
+        return ""
+    if target.suffix == ".py" and found.removeprefix(BARE_INIT).strip() and GENERATED_NOTICE.encode() not in found:
         raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
     return "differs"
 

@@ -185,8 +185,7 @@ class Schema:
     def _add(self, name: str, file: pb.FileDescriptorProto, *, is_of_library: bool) -> None:
         if file.syntax not in ("", "proto2", "proto3") and file.edition not in (EDITION_2023, EDITION_2024):
             raise DescriptorError(f"{quote(name)}: only proto2, proto3 and the editions 2023 and 2024 can be generated")
-        path = tuple(sanitize_name(part) for part in file.package.split(".") if part)
-        package = self.packages.setdefault(file.package, Package(file.package, path))
+        package = self.packages.setdefault(file.package, Package(file.package, module_path_of(file.package)))
         package.files.append(name)
         for full_name, item in self._declared_by(name):
             is_entry = isinstance(item, pb.DescriptorProto) and is_map_entry(item)
@@ -216,6 +215,11 @@ class Schema:
         package.classes = {scope + name: cls for name, cls in names.distinct(wanted, package.children).items()}
         taken = {*package.children, *package.classes.values()}
         package.extensions = {scope + name: chosen for name, chosen in names.of_extensions(extensions, taken).items()}
+
+
+def module_path_of(package: str) -> tuple[str, ...]:
+    """Return the parts of the path that a protobuf package's module has in the output folder."""
+    return tuple(sanitize_name(part) for part in package.split(".") if part)
 
 
 def is_in_betterproto(full_name: str) -> bool:

@@ -70,14 +70,15 @@ def generate(
     orbit-lite generate --unset none -I protos -o shop_proto protos/shop/v1/orders.proto
 
     OUT_DIR becomes a package with one module for each protobuf package, here shop_proto.shop.v1. It also contains
-    descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. Files that were not
-    generated are never overwritten. Without --descriptor-set, this command needs protoc: on PATH, or by
-    pip install "orbit-lite[generate]".
+    descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. The modules of other
+    packages stay, with their descriptors. Files that were not generated are never overwritten. Without
+    --descriptor-set, this command needs protoc: on PATH, or by pip install "orbit-lite[generate]".
 
     Imported files of orbit/ use orbit-lite's own classes, which always have the style of --unset default. For copies
     in the style of --unset none, name one of these files as a FILE too, such as orbit/shared/addressable.proto.
     """
     from orbit_lite._generator import protoc
+    from orbit_lite._generator.folder import OutputFolder
 
     try:
         if descriptor_set is not None:
@@ -88,10 +89,15 @@ def generate(
             raise click.UsageError("Missing argument 'FILE...', or the option --descriptor-set.")
     except protoc.ToolsMissing as error:
         raise click.ClickException(str(error)) from error
-    warn(*generated.warnings)
-    files = generated.files
-    changes = {path: state for path in sorted(files) if (state := protoc.state_of(out / path, files[path]))}
-    if not check:
+    folder = OutputFolder(out, generated.files)
+    descriptors, conflicts = folder.descriptors()
+    warn(*generated.warnings, *conflicts)
+    files = generated.files | {Path(protoc.DESCRIPTORS): descriptors}
+    states = {path: protoc.state_of(out / path, files[path], needs_tool_comments=not check) for path in sorted(files)}
+    changes = {path: state for path, state in states.items() if state}
+    if check:
+        warn(*folder.left_over(include))
+    else:
         for path, state in changes.items():
             if state == "differs":
                 warn(*protoc.check_sources(out / path, files[path], include))

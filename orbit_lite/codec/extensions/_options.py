@@ -115,7 +115,7 @@ def _descriptor_of(module_name: str, full_name: str) -> Any:
     if symbol is None:
         raise SymbolNotFound(
             f"the descriptors.binpb of {module_name} does not describe {full_name}. "
-            "Each `orbit-lite generate` replaces that file: pass all .proto files of one output folder to one command"
+            "Generate the package again, and pass all .proto files of its output folder to one command"
         )
     return symbol.descriptor
 

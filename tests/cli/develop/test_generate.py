@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib
 import json
+import shlex
+import subprocess
 import sys
 import sysconfig
 from collections.abc import Callable, Iterator
@@ -263,3 +265,142 @@ def test_a_part_of_a_package_does_not_replace_the_whole(orbit, protos, package):
     assert told.status == 0
     assert "loses the classes of shop.proto" in told.err
     assert "class Order" not in Path(package, "shop/v1/__init__.py").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("folder", ["protos", "vendor/schemas"])
+def test_the_advice_on_a_missing_import_works(orbit, protos, folder):
+    Path(folder).mkdir(parents=True, exist_ok=True)
+    (protos / "money.proto").rename(Path(folder, "money.proto"))
+    command = ("generate", "-o", "out", "protos/shop.proto")
+    told = orbit(*command)
+    assert told.status == 1
+    [advice] = [line for line in told.err.splitlines() if ": pass -I" in line]
+    assert orbit(*command, *shlex.split(advice.partition(": pass ")[2].removesuffix("(ORB-1502)"))).status == 0
+
+
+def test_an_import_that_is_nowhere_near_gets_advice_without_a_folder(orbit, protos):
+    (protos / "money.proto").unlink()
+    assert "add a -I for the folder that has money.proto" in orbit("generate", "-o", "out", "protos/shop.proto").err
+
+
+def test_ruff_leaves_generated_files_alone_under_any_settings(orbit, protos):
+    pytest.importorskip("ruff")
+    assert orbit("generate", "-I", protos, "-o", "out", "service.proto").status == 0
+    for command in (
+        "check",
+        "check --select ALL",
+        "check --select ALL --preview",
+        "check --select RUF100,RUF102",
+        "format --check",
+        "format --check --preview --line-length 20 --config format.indent-style='tab'",
+    ):
+        ruff = [sys.executable, "-m", "ruff", *command.split(), "--isolated", "--no-cache", "out"]
+        done = subprocess.run(ruff, capture_output=True, text=True)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture
+def generate(orbit, protos):
+    """Return a function that generates files of `protos` into `out`. It first writes those that have a text."""
+
+    def generate(*options, **texts):
+        for name, text in texts.items():
+            if text is not None:
+                (protos / f"{name}.proto").write_text(f'syntax = "proto3"; {text}', encoding="utf-8")
+        return orbit("generate", "-I", protos, "-o", "out", *options, *(f"{name}.proto" for name in texts))
+
+    return generate
+
+
+def described():
+    """Return the names of the files in `out`'s descriptors, which Google's pool must accept in their order."""
+    from google.protobuf import descriptor_pb2, descriptor_pool
+
+    pool = descriptor_pool.DescriptorPool()
+    files = descriptor_pb2.FileDescriptorSet.FromString(Path("out/descriptors.binpb").read_bytes()).file
+    return {pool.AddSerializedFile(file.SerializeToString()).name.removesuffix(".proto") for file in files}
+
+
+BILLING = 'package billing; import "money.proto"; message Bill { shop.v1.Money sum = 1; }'
+
+
+def test_a_second_command_keeps_the_descriptors_of_the_first(generate):
+    assert generate(service=None).status == 0
+    told = generate(users="package users; message User {}")
+    assert (told.status, told.err) == (0, "")
+    assert described() == {"service", "shop", "money", "google/protobuf/timestamp", "users"}
+    for names in ["service"], ["users"], ["users", "service"]:
+        told = generate("--check", **dict.fromkeys(names))
+        assert (told.status, told.out, told.err) == (0, "", "")
+
+
+@pytest.mark.slow
+def test_a_kept_module_gets_the_new_version_of_an_import_that_still_fits(generate):
+    generate(billing=BILLING)
+    told = generate(money="package shop.v1; message Money { string currency = 2; }")
+    assert (told.status, told.err) == (0, "")
+    assert described() == {"billing", "money"}
+    assert b"currency" in Path("out/descriptors.binpb").read_bytes()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "text", "reason"),
+    [
+        ("money", "package shop.v1; message Cash {}", "billing.proto no longer fits its imports"),
+        ("billing", "package invoices; message Bill {}", "billing.proto now has another package"),
+        ("cash", "package shop.v1; message Money {}", "shop.v1.Money is declared in cash.proto too"),
+    ],
+)
+def test_a_conflict_with_a_kept_module_gets_a_warning_until_it_is_deleted(generate, protos, name, text, reason):
+    generate(billing=BILLING)
+    (protos / "money.proto").unlink()
+    told = generate(**{name: text})
+    assert told.status == 0
+    assert f"does not describe {str(Path('out/billing/__init__.py'))!r}" in told.err
+    assert f"{reason}. Generate that module again" in told.err
+    assert name in described()
+    assert "does not describe" in generate(**{name: None}).err
+
+    Path("out/billing/__init__.py").unlink()
+    assert generate(**{name: None}).err == ""
+
+
+def test_check_warns_of_a_module_whose_file_is_gone(generate, protos):
+    generate(money=None, users="package users; message User {}")
+    (protos / "users.proto").unlink()
+    told = generate("--check", money=None)
+    assert told.status == 0
+    assert f"no file makes {str(Path('out/users/__init__.py'))!r} any more: it came from users.proto" in told.err
+
+    Path("out/users/__init__.py").unlink()
+    assert generate(money=None).status == 0
+    assert described() == {"money"}
+    assert generate("--check", money=None).err == ""
+
+
+@pytest.mark.slow
+def test_damaged_descriptors_and_an_output_folder_inside_do_no_harm(orbit, protos, generate):
+    assert orbit("generate", "-I", protos, "-o", "out/inner", "service.proto").status == 0
+    generate(users="package users; message User {}")
+    Path("out/descriptors.binpb").write_bytes(b"<<<<<<< HEAD")
+    told = generate(users=None)
+    assert (told.status, told.err) == (0, "")
+    assert described() == {"users"}
+
+
+@pytest.mark.slow
+def test_a_bare_init_gives_way_to_a_module_and_a_module_outlives_a_subpackage(generate):
+    generate(money=None)
+    assert generate(top="package shop; message Top {}").status == 0
+    assert generate(money=None).out == ""
+    assert described() == {"money", "top"}
+
+
+def test_check_passes_a_module_that_only_lacks_the_comments_for_ruff(generate):
+    generate(money=None)
+    module = Path("out/shop/v1/__init__.py")
+    lines = module.read_bytes().splitlines(keepends=True)
+    module.write_bytes(b"".join(line for line in lines if not line.startswith((b"# ruff:", b"# fmt:"))))
+    assert generate("--check", money=None).status == 0
+    assert generate(money=None).out.split() == [str(module)]

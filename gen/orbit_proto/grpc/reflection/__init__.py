@@ -1,0 +1,2 @@
+# ruff: noqa
+# ruff: noqa: PGH004, RUF105
