@@ -8,7 +8,7 @@ A row stays in this table only if its own benchmark costs at least 5 % more with
 | fast path | plain path |
 |---|---|
 | `http2.whole` reads a run of requests or responses, each of two or three frames, in one step | `http2.reading`, frame by frame |
-| `http2.fields` caches header blocks for each state of the HPACK table | HPACK for each block |
+| `http2.fields` caches header blocks for each state of the HPACK table, and the shapes of valid requests | HPACK and all checks for each block |
 | `http2.connection` makes no object for a stream that carries only a whole request and its response | an `http2.streams.Stream` for each |
 | `http2.reading` joins small DATA frames in one event | an event for each |
 | `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |

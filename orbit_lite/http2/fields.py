@@ -5,7 +5,8 @@ dynamic table does not change (RFC 7541 §2.3). So the cache (`HeaderMemory`) ma
 separately for each state of the table. A cached block also keeps what was found out about it, such as whether it is
 valid and which method it calls.
 
-The `traceparent` field differs in each block. We send it last, so that such a block is a cached block plus one field.
+A request with a trace, an id or an inherited deadline never repeats, but its *shape* does: the names of all its fields,
+and the values that depend only on the method and the client. So a shape is checked and parsed once, whatever the table.
 
 A server's connections share one cache. Clients of the same kind send the same first blocks, so their connections share
 the tables and the cached blocks, and an idle connection holds no table of its own.
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from struct import Struct
 from typing import Any, Generic, TypeVar
@@ -27,6 +29,7 @@ from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.frames import HEADERS
 from orbit_lite.http2.hpack import (
     TABLE_SIZE,
+    Field,
     Fields,
     HpackFault,
     ListTooLarge,
@@ -38,19 +41,33 @@ from orbit_lite.http2.hpack import (
 
 __all__ = ["Fields", "HeaderBlock", "HeaderDecoder", "HeaderEncoder", "HeaderMemory", "Malformed"]
 
-#: Largest block to remember, in bytes.
-_LARGEST = 1024 if FAST else -1
+#: Largest block to remember, in bytes: a token of 4 KB, and the other fields of its request.
+_LARGEST = 5 * 1024 if FAST else -1
 #: The most bytes in a HeaderMemory. Each block and each table counts with the overhead below.
 _ROOM = 1 << 20
 _BLOCK, _TABLE = 512, 1024
 #: Only this many table changes from the start of a connection are cached. Later changes hardly ever match those of
 #: another connection.
 _SHARED = 8
+#: Once a table has this many blocks, most new blocks never come again, like those with request ids. From then on, only
+#: one in _SAMPLE is cached, and a block that comes twice in a row, as when a handler passes its caller's id on.
+_MANY, _SAMPLE = 64, 17
 
-#: Begins a traceparent of version 0 whose name and value are not indexed (RFC 7541 §6.2.3).
-_TRACE = b"\x10\x0btraceparent\x37"
-_TRACE_VALUE = re.compile(r"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
-_TRACE_LENGTH = 55
+#: The fields whose values belong to a request's shape. They include each field whose value has a rule in `_check`.
+_FIXED = frozenset({
+    ":authority",
+    ":method",
+    ":path",
+    ":protocol",
+    ":scheme",
+    "content-length",
+    "content-type",
+    "grpc-accept-encoding",
+    "grpc-encoding",
+    "grpc-status",
+    "te",
+    "user-agent",
+})  # fmt: skip
 
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9a-z]+")  # RFC 9110 §5.6.2, without capitals (RFC 9113 §8.2.1)
 _NAME = re.compile(r"[0-9a-z_.-]+")  # names that gRPC allows in requests
@@ -78,7 +95,10 @@ class HeaderBlock:
     they have derived from the fields in the attribute `memo`, and reuse it.
     """
 
-    __slots__ = ("_problems", "content_length", "fields", "is_oversized", "memo", "plain", "untraced")
+    __slots__ = ("_problems", "_split", "content_length", "fields", "is_oversized", "memo", "plain")
+
+    #: Always None. Programs of earlier releases may read it.
+    untraced = None
 
     def __init__(self, fields: Fields, *, is_oversized: bool = False) -> None:
         self.fields = fields
@@ -89,12 +109,14 @@ class HeaderBlock:
         self.plain: str | None = None
         #: Anything that the user of the connection learned from the fields.
         self.memo: Any = None
-        #: The same block without the traceparent at its end, if that is known.
-        self.untraced: HeaderBlock | None = None
+        #: For a request of a known shape: the shape's block with the fields in `_FIXED`, and this block's other fields.
+        self._split: tuple[HeaderBlock, list[Field]] | None = None
         self._problems: dict[str, str | None] = {}
 
     def check(self, kind: str, allows_bare_paths: bool = False) -> None:
         """Raise Malformed unless the fields are valid for a `request`, `response` or `trailers`."""
+        if self._split is not None and kind == "request":  # its shape has passed
+            return
         try:
             problem = self._problems[kind]
         except KeyError:
@@ -191,7 +213,7 @@ class HeaderMemory:
         most: the most fields that a header list may have.
     """
 
-    __slots__ = ("_filled", "_left", "heard", "limit", "most", "said")
+    __slots__ = ("_filled", "_left", "_shapes", "_skipped", "_skips", "heard", "limit", "most", "said")
 
     def __init__(self, limit: int, most: int) -> None:
         self.limit = limit
@@ -201,6 +223,9 @@ class HeaderMemory:
         self.said: _Said = _Lexicon(WriteTable(), 0)
         self._filled: list[dict[Any, Any]] = []
         self._left = _ROOM
+        self._shapes: dict[tuple[Field | str, ...], HeaderBlock] = {}  # of valid requests, with the fields in `_FIXED`
+        self._skipped: object = None  # the key of the last block that was not cached
+        self._skips = 0  # the number of such blocks since one was cached
 
     def keep(self, where: dict[K, V], key: K, value: V, size: int) -> None:
         """Store an entry in the dict `where`, and count its `size` in bytes. If the cache is full, clear it first."""
@@ -219,7 +244,9 @@ class HeaderMemory:
         self._filled.clear()
         self._left = _ROOM
 
-    def learn(self, here: _Lexicon[T, K, V], key: K, size: int, value: V, table: T) -> _Lexicon[T, K, V]:
+    def learn(
+        self, here: _Lexicon[T, K, V], key: K, size: int, value: V, table: T, _held: int = 0
+    ) -> _Lexicon[T, K, V]:
         """Cache the result of encoding or decoding a header block. Return the `_Lexicon` for the next block.
 
         A lexicon is the part of the cache that belongs to one state of HPACK's dynamic table.
@@ -228,15 +255,48 @@ class HeaderMemory:
             here: the lexicon of the table with which the block was encoded or decoded.
             size: the encoded block's size in bytes.
             table: the table after the block.
+            _held: the bytes that the block's fields take besides.
         """
         if table is here.table:
-            if size <= _LARGEST:
-                self.keep(here.known, key, value, size + _BLOCK)
+            if size > _LARGEST:
+                return here
+            if len(here.known) < _MANY or self._skips == _SAMPLE - 1 or key == self._skipped:
+                self.keep(here.known, key, value, size + _held + _BLOCK)
+                self._skips = 0
+            else:
+                self._skipped = key
+                self._skips += 1
             return here
         there: _Lexicon[T, K, V] = _Lexicon(table, here.depth + 1)
         if size <= _LARGEST and here.depth < _SHARED:
-            self.keep(here.steps, key, (value, there), size + _BLOCK + _TABLE)
+            self.keep(here.steps, key, (value, there), size + _held + _BLOCK + _TABLE)
         return there
+
+    def _recognize(self, block: HeaderBlock, size: int) -> None:
+        """Mark a request as valid and split it, if a valid request had its shape. Else check and cache the shape.
+
+        Args:
+            block: is not oversized, and has only printable characters.
+            size: the bytes of its fields.
+        """
+        parts: list[Field | str] = []
+        others = []
+        for field in block.fields:
+            if field[0] in _FIXED:
+                parts.append(field)
+            else:
+                parts.append(field[0])
+                others.append(field)
+        shape = tuple(parts)
+        if (fixed := self._shapes.get(shape)) is not None:
+            block.plain = "request"
+            block._split = fixed, others
+            return
+        with suppress(Malformed):  # the reader of the frame checks again, and resets the stream
+            block.check("request")
+        if block.plain is not None:
+            fixed = HeaderBlock(tuple([field for field in block.fields if field[0] in _FIXED]))
+            self.keep(self._shapes, shape, fixed, size + _BLOCK)
 
 
 class HeaderDecoder:
@@ -270,8 +330,6 @@ class HeaderDecoder:
             self._reader = None
             return block
         memory = self._memory
-        if (block := self._traced(data)) is not None:
-            return block
         reader = self._reader
         if reader is None:
             reader = self._reader = Reader(here.table, 4 * memory.limit)
@@ -283,32 +341,13 @@ class HeaderDecoder:
             ) from error
         except HpackFault as error:
             raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"header block: {error}") from error
-        block = self._block(fields)
-        there = memory.learn(here, data, len(data), block, reader.table)
+        size = reader.size  # RFC 9113 §6.5.2
+        block = HeaderBlock(fields, is_oversized=size > memory.limit or len(fields) > memory.most)
+        if FAST and fields and fields[0][0] in _REQUEST and reader.is_printable and not block.is_oversized:
+            memory._recognize(block, size)
+        there = memory.learn(here, data, len(data), block, reader.table, size)
         if there is not here:
             self._go_to(there)
-        return block
-
-    def _block(self, fields: Fields) -> HeaderBlock:
-        size = sum([len(name) + len(value) + 32 for name, value in fields])  # RFC 9113 §6.5.2
-        memory = self._memory
-        return HeaderBlock(fields, is_oversized=size > memory.limit or len(fields) > memory.most)
-
-    def _traced(self, data: bytes) -> HeaderBlock | None:
-        """Decode a request's header block from the cache, if it is a cached block plus a final `traceparent` field.
-
-        That field differs in each request, so the whole block is never in the cache. Return None for any other block.
-        """
-        begin = len(data) - _TRACE_LENGTH
-        if not data.startswith(_TRACE, begin - len(_TRACE)):
-            return None
-        untraced = self._here.known.get(data[: begin - len(_TRACE)])
-        value = data[begin:].decode("latin-1")
-        if untraced is None or untraced.plain != "request" or not _TRACE_VALUE.fullmatch(value):
-            return None
-        block = self._block((*untraced.fields, ("traceparent", value)))
-        if not block.is_oversized:
-            block.plain, block.untraced = "request", untraced
         return block
 
 
@@ -335,19 +374,15 @@ class HeaderEncoder:
         here = self.lexicon
         if (block := here.known.get(fields)) is not None:
             return block
-        if (step := here.steps.get(fields)) is not None:
+        if here.steps and (step := here.steps.get(fields)) is not None:
             block, self.lexicon = step
             self._writer = None
             return block
-        name, value = fields[-1] if fields else ("", "")
-        is_traced = name == "traceparent" and len(value) == _TRACE_LENGTH
-        if is_traced and (untraced := here.known.get(fields[:-1])) is not None:
-            return untraced + _TRACE + value.encode("latin-1")
         writer = self._writer
         if writer is None:
             writer = self._writer = Writer(here.table)
         block = writer.encode(fields)
-        self.lexicon = self._memory.learn(here, fields, len(block), block, writer.table)
+        self.lexicon = self._memory.learn(here, fields, len(block), block, writer.table, len(block))
         return block
 
 

@@ -1,9 +1,23 @@
-"""Header compression (HPACK, RFC 7541) with immutable tables, so that the results for header blocks can be cached.
+"""Header compression (HPACK). Section numbers are those of RFC 7541.
 
-The hpack library does the work, but its decoders and encoders change their state with each block. The meaning of a
-block depends only on the dynamic table before it. So here a table is a value: reading or writing a block with one table
-gives the table for the next block. Decoded blocks can then be cached, and shared between connections whose peers send
-the same blocks.
+A header block is a series of fields. The high bits of a field's first byte say what follows (§6):
+
+    1xxxxxxx  the index of a whole field in the table
+    01xxxxxx  a literal field that enters the table
+    001xxxxx  no field, but a new size limit of the table
+    0001xxxx  a literal field that no proxy may enter into a table either
+    0000xxxx  a literal field that does not enter the table
+
+The low bits begin an integer (§5.1). In a literal field, that is the index of an entry with the same name, or 0 if the
+name follows as a string (§5.2). Then comes the value as a string. Indices 1 to 61 are the static table, and the dynamic
+table follows with its newest entry first (§2.3.3).
+
+The meaning of a block depends only on the dynamic table before it. So here a table is an immutable value: reading or
+writing a block with one table gives the table for the next block. Decoded blocks can then be cached, and shared between
+connections whose peers send the same blocks.
+
+No such cache helps a block with a request id or an inherited deadline, and the hpack library needs longer for that
+block than we need for a whole call. So we take only the RFC's tables from the library. Tests compare the rest with it.
 """
 
 from __future__ import annotations
@@ -11,9 +25,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from hpack import Decoder, Encoder
-from hpack.exceptions import HPACKError, OversizedHeaderListError
 from hpack.table import HeaderTable
+
+from orbit_lite.http2._huffman import decode_huffman
 
 __all__ = ["TABLE_SIZE", "Field", "Fields", "HpackFault", "ListTooLarge", "ReadTable", "Reader", "WriteTable", "Writer"]
 
@@ -39,7 +53,13 @@ _ENTERED = frozenset({
     "user-agent",
 })  # fmt: skip
 
-_STATIC = frozenset((name.decode("ascii"), value.decode("ascii")) for name, value in HeaderTable.STATIC_TABLE)
+_STATIC: Fields = tuple([(name.decode("ascii"), value.decode("ascii")) for name, value in HeaderTable.STATIC_TABLE])
+_STATIC_COUNT = len(_STATIC)
+#: Bytes that a field counts besides its name and value (§4.1).
+_OVERHEAD = 32
+#: A reader remembers strings of these lengths, such as tokens, up to _ROOM encoded bytes in all.
+_LONG = range(128, 4097)
+_ROOM = 8192
 
 
 class HpackFault(Exception):
@@ -62,7 +82,7 @@ class ReadTable:
         limit: the table's largest size, in bytes as RFC 7541 §4.1 counts them.
     """
 
-    entries: tuple[tuple[bytes, bytes], ...] = ()
+    entries: Fields = ()
     limit: int = TABLE_SIZE
 
 
@@ -75,56 +95,141 @@ class Reader:
 
     Attributes:
         table: the dynamic table for the next block. It stays the same object until a block changes the table.
+        size: the bytes that the fields of the last block have, counted as in the table.
+        is_printable: whether the last block, and the table before it, had only printable characters. The reader looks
+            at each string only when it arrives, so a token in the table is not checked again for each block.
     """
 
-    __slots__ = ("_decoder", "_largest", "table")
+    __slots__ = ("_entries", "_largest", "_long", "_long_size", "_used", "is_printable", "size", "table")
 
     def __init__(self, table: ReadTable, largest: int) -> None:
         self.table = table
+        self.size = 0
+        self.is_printable = False
         self._largest = largest
-        self._decoder = decoder = Decoder(max_header_list_size=largest)
-        decoder.max_allowed_table_size = TABLE_SIZE
-        decoder.header_table_size = table.limit
-        for name, value in reversed(table.entries):
-            decoder.header_table.add(name, value)
+        self._entries = [*_STATIC, *table.entries]
+        self._used = sum([len(name) + len(value) + _OVERHEAD for name, value in table.entries])
+        self._long: dict[bytes, str] = {}  # recent long and printable strings, by their encoded form
+        self._long_size = 0
 
     def decode(self, block: bytes) -> Fields:
         """Return the block's fields as latin-1 text, which can hold any bytes. Raises HpackFault."""
-        entries = self._decoder.header_table.dynamic_entries
-        count, newest = len(entries), entries[0] if entries else None
+        if not self.is_printable:
+            self.is_printable = all(name.isprintable() and value.isprintable() for name, value in self.table.entries)
         try:
-            has_updates = _check_size_updates(block)
-            decoded = self._decoder.decode(block, raw=True)
-        except OversizedHeaderListError as error:
-            raise ListTooLarge(f"header list over {self._largest} bytes") from error
-        except HPACKError as error:
-            raise HpackFault(str(error)) from error
-        except (ValueError, IndexError, OverflowError) as error:  # the library may raise these for a hostile block
-            raise HpackFault("it cannot be decoded") from error
-        entries = self._decoder.header_table.dynamic_entries
-        if has_updates or count != len(entries) or (entries and entries[0] is not newest):
-            now, limit = tuple(entries), self._decoder.header_table_size
-            if (now, limit) != (self.table.entries, self.table.limit):
-                self.table = ReadTable(now, limit)
-        return tuple((bytes(name).decode("latin-1"), bytes(value).decode("latin-1")) for name, value in decoded)
+            return self._read_fields(block)
+        except IndexError:
+            raise HpackFault("it is cut off, or has an index outside the table") from None
 
-
-def _check_size_updates(block: bytes) -> bool:
-    """Return whether a header block begins with an update of the size of HPACK's dynamic table.
-
-    Raises HpackFault if there are more than two such updates (RFC 7541 §4.2).
-    """
-    at = updates = 0
-    while at < len(block) and block[at] & 0xE0 == 0x20:
-        updates += 1
-        if updates > 2:
-            raise HpackFault("more than two table size updates")
-        if block[at] & 0x1F == 0x1F:
-            at += 1
-            while at < len(block) and block[at] & 0x80:
+    def _read_fields(self, block: bytes) -> Fields:
+        entries = self._entries
+        largest = self._largest
+        limit = self.table.limit
+        fields: list[Field] = []
+        updates = added = size = at = 0
+        end = len(block)
+        while at < end:
+            first = block[at]
+            if 0x80 < first < 0xFF:  # an index that fits one byte (§6.1)
+                field = entries[first - 0x81]
                 at += 1
+            elif first >= 0x80:  # a longer index
+                index, at = _read_integer(block, at, 0x7F)
+                if index == 0:
+                    raise HpackFault("it has the index 0")
+                field = entries[index - 1]
+            elif first >= 0x40:  # a literal that enters the table (§6.2.1)
+                field, at = self._read_literal(block, at, 0x3F)
+                entries.insert(_STATIC_COUNT, field)
+                self._used += len(field[0]) + len(field[1]) + _OVERHEAD
+                self._evict(limit)
+                added += 1
+            elif first < 0x20:  # any other literal (§6.2.2, §6.2.3)
+                field, at = self._read_literal(block, at, 0x0F)
+            else:  # a new limit (§6.3), at most twice and before the first field (§4.2)
+                limit, at = _read_integer(block, at, 0x1F)
+                updates += 1
+                if updates > 2:
+                    raise HpackFault("more than two table size updates")
+                if fields or limit > TABLE_SIZE:
+                    raise HpackFault(f"a table size update follows a field, or is over {TABLE_SIZE} bytes")
+                self._evict(limit)
+                continue
+            fields.append(field)
+            size += len(field[0]) + len(field[1]) + _OVERHEAD
+            if size > largest:
+                raise ListTooLarge(f"header list over {largest} bytes")
+        self.size = size
+        if added or updates:
+            dynamic = tuple(entries[_STATIC_COUNT:])
+            if dynamic != self.table.entries or limit != self.table.limit:
+                self.table = ReadTable(dynamic, limit)
+        return tuple(fields)
+
+    def _evict(self, limit: int) -> None:
+        """Drop the oldest entries until the table has at most `limit` bytes (§4.3, §4.4)."""
+        while self._used > limit:
+            name, value = self._entries.pop()
+            self._used -= len(name) + len(value) + _OVERHEAD
+
+    def _read_literal(self, block: bytes, at: int, mask: int) -> tuple[Field, int]:
+        """Return the literal field whose index begins in the bits `mask` of `block[at]`, and the position after it."""
+        if block[at] & mask:
+            index, at = _read_integer(block, at, mask)
+            name = self._entries[index - 1][0]
+        else:
+            name, at = self._read_string(block, at + 1)
+        value, at = self._read_string(block, at)
+        return (name, value), at
+
+    def _read_string(self, block: bytes, at: int) -> tuple[str, int]:
+        """Return the string that begins at `at`, and the position after it (§5.2)."""
+        first = block[at]
+        end = at + 1 + first
+        if first < 0x7F and end <= len(block):  # short and without Huffman coding, like nearly all that we send
+            text = block[at + 1 : end].decode("latin-1")
+            if not text.isprintable():
+                self.is_printable = False
+            return text, end
+        length, begin = _read_integer(block, at, 0x7F)
+        end = begin + length
+        if end > len(block):
+            raise HpackFault("a string is cut off")
+        encoded = block[at:end]
+        if (known := self._long.get(encoded)) is not None:
+            return known, end
+        decoded = decode_huffman(block[begin:end]) if first >= 0x80 else block[begin:end].decode("latin-1")
+        if decoded is None:
+            raise HpackFault("a string has an invalid Huffman code")
+        if not decoded.isprintable():
+            self.is_printable = False
+        elif length in _LONG:
+            self._remember(encoded, decoded)
+        return decoded, end
+
+    def _remember(self, encoded: bytes, text: str) -> None:
+        self._long_size += len(encoded)
+        if self._long_size > _ROOM:
+            self._long.clear()
+            self._long_size = len(encoded)
+        self._long[encoded] = text
+
+
+def _read_integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
+    """Return the integer that begins in the bits `mask` of `block[at]`, and the position after it (§5.1).
+
+    If all these bits are set, further bytes add seven bits each, the lowest first. The last byte is below 0x80.
+    """
+    number = block[at] & mask
+    if number < mask:
+        return number, at + 1
+    for shift in (0, 7, 14, 21, 28):
         at += 1
-    return updates > 0
+        byte = block[at]
+        number += (byte & 0x7F) << shift
+        if byte < 0x80:
+            return number, at + 1
+    raise HpackFault("an integer is too long")
 
 
 # ---------------------------------------------------------------- writing
@@ -166,18 +271,14 @@ class Writer:
         table: the dynamic table for the next block. It stays the same object until a block changes the table.
     """
 
-    __slots__ = ("_encoder", "_entered", "table")
+    __slots__ = ("_dynamic", "table")
 
     def __init__(self, table: WriteTable) -> None:
+        self._use(table)
+
+    def _use(self, table: WriteTable) -> None:
         self.table = table
-        self._entered = set(table.entries)
-        self._encoder = encoder = Encoder()
-        encoder.header_table_size = 0
-        encoder.header_table_size = table.limit
-        encoder.table_size_changes[:] = table.updates
-        encoder.header_table.resized = bool(table.updates)
-        for name, value in table.entries:
-            encoder.header_table.add(name.encode("latin-1"), value.encode("latin-1"))
+        self._dynamic = _indices(table.entries[::-1], _STATIC_COUNT + 1)
 
     def encode(self, fields: Fields) -> bytes:
         """Encode header fields, which must be latin-1 text, as an HPACK block.
@@ -185,20 +286,69 @@ class Writer:
         Huffman coding is not used, since it would take longer than sending the extra bytes. Fields with gRPC metadata
         are marked "never indexed" (RFC 7541 §7.1.3), so that proxies also keep them out of their dynamic tables.
         """
+        before = self.table
+        try:
+            return "".join(self._parts(fields)).encode("latin-1")
+        except UnicodeEncodeError:  # the peer gets no block, so its table stays as it is
+            self._use(before)
+            raise
+
+    def _parts(self, fields: Fields) -> list[str]:
+        """Return the pieces of a block as latin-1 text, which spares encoding each name and value by itself."""
+        parts = []
         table = self.table
-        new: list[Field] = []
-        room = table.room
-        marked = []
+        if table.updates:
+            parts += [_integer(0x20, 0x1F, limit) for limit in table.updates]
+            self._use(WriteTable(table.entries, table.limit, table.room))
         for field in fields:
+            index = self._dynamic.get(field) or _STATIC_INDICES.get(field)
+            if index:
+                parts.append(_INDEXED[index])
+                continue
             name, value = field
-            is_known = field in _STATIC or field in self._entered or field in new
-            if not is_known and name in _ENTERED and (size := len(name) + len(value) + 32) <= room:
-                room -= size
-                new.append(field)
-                is_known = True
-            marked.append((name.encode("latin-1"), value.encode("latin-1"), not is_known))
-        block: bytes = self._encoder.encode(marked, huffman=False)
-        if new or table.updates:
-            self._entered.update(new)
-            self.table = WriteTable((*table.entries, *new), table.limit, room)
-        return block
+            index = _STATIC_INDICES.get(name) or self._dynamic.get(name, 0)
+            if name in _ENTERED and self._enter(field):
+                parts.append(_integer(0x40, 0x3F, index))
+            else:
+                parts.append(_NEVER_INDEXED[index])
+            if not index:
+                parts += _SHORT_LENGTHS.get(len(name)) or _integer(0, 0x7F, len(name)), name
+            parts += _SHORT_LENGTHS.get(len(value)) or _integer(0, 0x7F, len(value)), value
+        return parts
+
+    def _enter(self, field: Field) -> bool:
+        """Add a field to the table, and return True. Return False if the table has no room for it."""
+        table = self.table
+        room = table.room - len(field[0]) - len(field[1]) - _OVERHEAD
+        if room >= 0:
+            self._use(WriteTable((*table.entries, field), table.limit, room))
+        return room >= 0
+
+
+def _integer(flags: int, mask: int, number: int) -> str:
+    """Return an integer as latin-1 text. It begins in the bits `mask` of a byte whose other bits are `flags` (§5.1)."""
+    if number < mask:
+        return chr(flags | number)
+    text = chr(flags | mask)
+    number -= mask
+    while number > 0x7F:
+        text += chr(0x80 | number & 0x7F)
+        number >>= 7
+    return text + chr(number)
+
+
+def _indices(entries: Fields, first: int) -> dict[Field | str, int]:
+    """Return the lowest index of each field and of each name in `entries`, which begin with the index `first`."""
+    indices: dict[Field | str, int] = {}
+    for index, field in enumerate(entries, first):
+        indices.setdefault(field, index)
+        indices.setdefault(field[0], index)
+    return indices
+
+
+_STATIC_INDICES = _indices(_STATIC, 1)
+_ALL_INDICES = range(1 + _STATIC_COUNT + TABLE_SIZE // _OVERHEAD)
+#: For each index: the encoded field, and the beginning of a field that only has this entry's name.
+_INDEXED = [_integer(0x80, 0x7F, index) for index in _ALL_INDICES]
+_NEVER_INDEXED = [_integer(0x10, 0x0F, index) for index in _ALL_INDICES]
+_SHORT_LENGTHS = {length: _integer(0, 0x7F, length) for length in range(0x7F)}

@@ -301,7 +301,8 @@ class FrameReader:
                         self.has_more = True
                         return begin - 9
                     whole, held = begin - 9, h2.held
-                    if flags == END_HEADERS and may_be_whole(data, end):
+                    payload = bytes(data[begin:end])  # one object for both look-ups, so that it is hashed once
+                    if flags == END_HEADERS and self._decoder.recall(payload) and may_be_whole(data, end):
                         data = bytes(data)
                         if pattern := pattern_at(self._decoder.recall, data, begin, end, h2.is_client):
                             self._pattern = pattern
@@ -310,10 +311,10 @@ class FrameReader:
                     if whole > end:
                         at = whole
                     elif flags & (PADDED | PRIORITY_FLAG) or not flags & END_HEADERS:
-                        self._read_headers(stream_id, flags, bytes(data[begin:end]))
+                        self._read_headers(stream_id, flags, payload)
                     else:
                         h2.budgets.useful += end - begin
-                        self._head(stream_id, flags, bytes(data[begin:end]))
+                        self._head(stream_id, flags, payload)
                 else:
                     self._read_rare(kind, stream_id, flags, bytes(data[begin:end]))
             except StreamFault as fault:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import tracemalloc
 from collections.abc import Iterable
 from contextlib import suppress
 
@@ -12,6 +14,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.fields import Fields, HeaderBlock, HeaderDecoder, HeaderEncoder, HeaderMemory, Malformed
+from orbit_lite.rpc.wire.headers import HttpRefusal, StatusRefusal, read_request
 from tests import needs
 
 LIMIT, MOST = 16 * 1024, 128
@@ -170,7 +173,7 @@ def test_the_memory_is_bounded() -> None:
         ours.decode(writer.encode((("x", str(number)),)))
         most = max(most, len(memory.heard.known) + len(memory.said.known))
     assert 100 < most < 2500
-    writer.encode((("x", "y" * 5000),))
+    writer.encode((("x", "y" * 6000),))
     assert all(len(block) <= 1024 for block in memory.said.known.values())
 
 
@@ -210,45 +213,98 @@ def test_connections_that_share_a_memory_keep_their_own_tables() -> None:
     assert second.decode(b"\xbe").fields == (("a", "2"),)
 
 
-# ---------------------------------------------------------------- traces
+# ---------------------------------------------------------------- requests that never repeat
 
 
 def trace(number: int) -> tuple[str, str]:
     return "traceparent", f"00-{number:032x}-{number:016x}-01"
 
 
-@needs.fast_paths
-def test_a_traced_request_is_its_known_beginning_and_one_more_field() -> None:
-    writer, reader, theirs = encoder(), decoder(), Decoder()
-    for fields in (REQUEST, REQUEST, (*REQUEST, trace(1)), (*REQUEST, trace(2)), REQUEST):
-        data = writer.encode(fields)
-        assert text(theirs.decode(data, raw=True)) == fields
-        block = reader.decode(data)
-        assert block.fields == fields
+def outcome_of(block: HeaderBlock) -> object:
+    """What a server makes of a request."""
+    try:
         block.check("request")
-        assert block.plain == "request"
-        assert (block.untraced is not None) is (fields[-1][0] == "traceparent")
-        assert block.untraced is None or block.untraced.fields == REQUEST
+        return block.plain, block.content_length, read_request(block, {"/s.S/M": None, "/s.S/N": None})
+    except (Malformed, HttpRefusal, StatusRefusal) as error:
+        return type(error), str(error)
 
 
-@pytest.mark.parametrize("value", ["", "00-x", "ff-" + "0" * 52, "\n" * 55, "é" * 55])
-def test_any_other_traceparent_takes_the_usual_way(value: str) -> None:
+OTHER_NAMES = st.sampled_from(
+    ["x", "x-bin", "grpc-timeout", "traceparent", "grpc-trace-bin", "host", "connection", "Upper", ":x", ":status"]
+) | st.sampled_from([":path", "te", "content-length", "grpc-status", "grpc-encoding", "user-agent", "content-type"])
+OTHER_VALUES = st.sampled_from(
+    ["", "1", "5S", " 1", "gzip", "trailers", "/s.S/N", "a\tb", "a\nb", "\x7f", "grün", "t" * 200, "t" * 200 + "\0"]
+)
+
+
+@given(st.lists(OTHER_NAMES, max_size=3), st.booleans(), st.data())
+def test_a_request_means_the_same_whichever_requests_came_before(names, is_ours, data) -> None:
+    """The requests have the same names. The library also enters their values into the table."""
+    ours, theirs, reader = encoder(), Encoder(), decoder()
+    head = REQUEST[: data.draw(st.sampled_from([3, 4, 6, 6, 6]))]
+    for values in [["1"] * len(names), *data.draw(st.lists(st.lists(OTHER_VALUES, min_size=3, max_size=3)))]:
+        fields = (*head, *zip(names, values, strict=False))
+        raw = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in fields]
+        block = reader.decode(ours.encode(fields) if is_ours else theirs.encode(raw))
+        assert outcome_of(block) == outcome_of(HeaderBlock(fields))
+
+
+@pytest.mark.parametrize("limits", [(LIMIT, len(REQUEST) + 1), (600, MOST)])
+def test_a_request_of_a_known_shape_can_be_too_large(limits) -> None:
+    writer, reader = encoder(), HeaderDecoder(HeaderMemory(*limits))
+    for number in range(3):
+        assert not reader.decode(writer.encode((*REQUEST, trace(number)))).is_oversized
+    larger = [("traceparent", "0" * 600)] if limits[0] == 600 else [trace(3), trace(4)]
+    block = reader.decode(writer.encode((*REQUEST, *larger)))
+    block.check("request")
+    assert (block.is_oversized, block.plain) == (True, None)
+
+
+@needs.fast_paths
+def test_a_block_with_a_token_of_four_kilobytes_is_decoded_once() -> None:
     writer, reader = encoder(), decoder()
-    for _ in range(2):
-        reader.decode(writer.encode(REQUEST))
-    fields = (*REQUEST, ("traceparent", value))
-    block = reader.decode(writer.encode(fields))
-    assert (block.fields, block.untraced) == (fields, None)
+    blocks = [reader.decode(writer.encode((*REQUEST, ("authorization", "t" * 4096)))) for _ in range(3)]
+    assert blocks[1] is blocks[2]
 
 
-def test_a_traced_request_can_be_too_large() -> None:
-    memory = HeaderMemory(LIMIT, len(REQUEST))
-    writer, reader = encoder(), HeaderDecoder(memory)
-    for _ in range(2):
+@pytest.mark.parametrize("huffman", [False, True])
+def test_a_token_is_decoded_once_while_other_fields_change(huffman: bool) -> None:
+    writer, reader = Encoder(), decoder()
+    token = NeverIndexedHeaderTuple("authorization", "t" * 4096)
+    blocks = [reader.decode(writer.encode([*REQUEST, trace(number), token], huffman=huffman)) for number in range(3)]
+    assert blocks[1].fields[-1][1] is blocks[2].fields[-1][1]
+
+
+@needs.fast_paths
+def test_a_block_that_repeats_is_cached_among_blocks_that_do_not() -> None:
+    writer, reader = encoder(), decoder()
+    for number in range(500):
+        reader.decode(writer.encode((*REQUEST, trace(number))))
+    in_a_row = writer.encode((*REQUEST, trace(500)))
+    reader.decode(in_a_row)
+    assert reader.decode(in_a_row) is reader.recall(in_a_row)
+    for number in range(501, 540):
         reader.decode(writer.encode(REQUEST))
-    block = reader.decode(writer.encode((*REQUEST, trace(1))))
-    assert block.is_oversized
-    assert block.untraced is None
+        reader.decode(writer.encode((*REQUEST, trace(number))))
+    assert reader.recall(writer.encode(REQUEST)) is not None
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="needs tracemalloc")
+@pytest.mark.parametrize(
+    "field", [lambda n: ("x", f"{n:04000}"), lambda n: (f"{n:04000}", ""), lambda n: (f"x{n}", "")]
+)
+def test_all_caches_of_a_connection_stay_below_two_megabytes(field) -> None:
+    memory = HeaderMemory(LIMIT, MOST)
+    writer, reader = HeaderEncoder(memory), HeaderDecoder(memory)
+    tracemalloc.start()
+    try:
+        for number in range(1500):
+            for _ in range(2):  # so that the block is cached
+                reader.decode(writer.encode((*REQUEST, field(number))))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 2 << 20
 
 
 # ---------------------------------------------------------------- the tables

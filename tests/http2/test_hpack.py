@@ -1,4 +1,4 @@
-"""Immutable tables, with the examples of RFC 7541, Appendix C. test_fields.py has the other tests."""
+"""Immutable tables, with the examples of RFC 7541, Appendix C. test_hpack_oracle.py has the other tests."""
 
 from __future__ import annotations
 
@@ -103,8 +103,8 @@ def test_a_table_never_changes() -> None:
     reader.decode(block)
     first = reader.table
     reader.decode(block)
-    assert (table.entries, first.entries) == ((), ((b"a", b"b"),))
-    assert reader.table.entries == ((b"a", b"b"),) * 2
+    assert (table.entries, first.entries) == ((), (("a", "b"),))
+    assert reader.table.entries == (("a", "b"),) * 2
     reader = Reader(first, LARGEST)
     assert reader.decode(b"\xbe") == (("a", "b"),)
     assert reader.table is first
@@ -118,8 +118,8 @@ def test_an_entry_that_pushes_out_another_makes_a_new_table() -> None:
     reader.decode(b"\x40\x01a\x01b")
     before = reader.table
     reader.decode(b"\x40\x01a\x01c")
-    assert before.entries == ((b"a", b"b"),)
-    assert reader.table.entries == ((b"a", b"c"),)
+    assert before.entries == (("a", "b"),)
+    assert reader.table.entries == (("a", "c"),)
 
 
 def test_a_writer_goes_on_from_any_table() -> None:
@@ -131,7 +131,7 @@ def test_a_writer_goes_on_from_any_table() -> None:
         assert block == again
         assert reader.decode(block) == fields
     assert reader.table.limit == 200
-    assert {(name.decode(), value.decode()) for name, value in reader.table.entries} == set(writer.table.entries)
+    assert set(reader.table.entries) == set(writer.table.entries)
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,8 @@ a repeated block is read once. Source: grpc/doc/PROTOCOL-HTTP2.md.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
 from math import inf
 
 from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
@@ -64,12 +63,15 @@ SAFE_TRAILERS = 8 * 1024
 MESSAGE_LIMIT = 4 * 1024
 DETAILS_LIMIT = 8 * 1024
 DETAILS = "grpc-status-details-bin"
-#: Request heads that each channel keeps, and that all channels share.
+#: The most methods for which a channel keeps the request's headers.
 _HEADS = 1024
+#: The position of grpc-timeout among a request's headers.
+_TIMEOUT_AT = 5
 
 _NOT_RECENT: tuple[float, float, Headers] = (0.0, 0.0, ())
 _OVERSIZED = "the response's headers are too many or too large (a client takes 128 fields and 16 KiB)"
 _STATUS = re.compile(r"0|[1-9][0-9]?")
+_LAST_STATUS = max(Status)
 
 OK_REPLY = StatusReply(OK, "")
 
@@ -90,9 +92,9 @@ class StatusRefusal(Exception):
         self.status = status
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # a frozen one would take four times as long to create
 class RequestHead:
-    """The parsed headers of a request.
+    """The parsed headers of a request. Calls share the object, so it must not be changed.
 
     Attributes:
         timeout: the value of grpc-timeout, in seconds.
@@ -139,12 +141,26 @@ def read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHead
 
 
 def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHead:
+    others: Sequence[tuple[str, str]]
+    if block._split is None:
+        head = _read_fixed(block, known)
+        others = block.fields
+    else:
+        fixed, others = block._split
+        head = fixed.memo = fixed.memo or _read_fixed(fixed, known)
+    fields = dict(others[::-1])
+    try:
+        timeout = decode_timeout(fields["grpc-timeout"]) if "grpc-timeout" in fields else None
+    except ParseError as error:
+        raise StatusRefusal(Status.INTERNAL, error.message) from error
+    metadata = Metadata.decode(others)
+    trace = traceparent_of(fields)
+    return RequestHead(head.path, timeout, head.user_agent, metadata, head.encoding, head.accepts_gzip, trace)
+
+
+def _read_fixed(block: HeaderBlock, known: Mapping[str, object]) -> RequestHead:
+    """Check and parse the headers that depend only on the method and the client."""
     headers = block.fields
-    if block.untraced is not None and (head := block.untraced.memo) is not None:
-        metadata = Metadata((*head.metadata.items(), headers[-1]))
-        return RequestHead(
-            head.path, head.timeout, head.user_agent, metadata, head.encoding, head.accepts_gzip, headers[-1][1]
-        )
     fields = dict(reversed(headers))
     if fields[":method"] != "POST":
         raise HttpRefusal(405, "gRPC requests are POST requests")
@@ -167,19 +183,8 @@ def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHea
             Status.UNIMPLEMENTED,
             f"grpc-encoding {quote(encoding)!r} is not supported",
         )
-    try:
-        timeout = decode_timeout(fields["grpc-timeout"]) if "grpc-timeout" in fields else None
-    except ParseError as error:
-        raise StatusRefusal(Status.INTERNAL, error.message) from error
-    return RequestHead(
-        path,
-        timeout,
-        fields.get("user-agent"),
-        Metadata.decode(headers),
-        encoding,
-        accepts(fields.get("grpc-accept-encoding"), GZIP),
-        traceparent_of(fields),
-    )
+    accepts_gzip = accepts(fields.get("grpc-accept-encoding"), GZIP)
+    return RequestHead(path, None, fields.get("user-agent"), NOTHING, encoding, accepts_gzip)
 
 
 def trailer_headers(
@@ -273,7 +278,8 @@ def request_headers(
     Raises MetadataError for invalid metadata, and ValueError if `timeout` is zero or less.
     """
     text = None if timeout is None or _is_unlimited(path, timeout) else encode_timeout(timeout)
-    return _request_head(path, scheme, authority, text, user_agent) + as_metadata(metadata).encode()
+    head = _request_head(path, scheme, authority, user_agent) + as_metadata(metadata).encode()
+    return head if text is None else _with_timeout(head, text)
 
 
 def _is_unlimited(path: str, timeout: float) -> bool:
@@ -284,19 +290,21 @@ def _is_unlimited(path: str, timeout: float) -> bool:
     return timeout == inf and not path.startswith("/orbit.lite.")
 
 
-@lru_cache(_HEADS)  # channels to one server share the object, and with it the results kept for it
-def _request_head(path: str, scheme: str, authority: str, timeout: str | None, user_agent: str) -> Headers:
+def _request_head(path: str, scheme: str, authority: str, user_agent: str) -> Headers:
     return (
         (":method", "POST"),
         (":scheme", scheme),
         (":path", path),
         (":authority", authority),
         ("te", "trailers"),
-        *((("grpc-timeout", timeout),) if timeout is not None else ()),
         ("content-type", CONTENT_TYPE),
         ("user-agent", user_agent),
         ("grpc-accept-encoding", ACCEPTED),
     )
+
+
+def _with_timeout(head: Headers, text: str) -> Headers:
+    return (*head[:_TIMEOUT_AT], ("grpc-timeout", text), *head[_TIMEOUT_AT:])
 
 
 class RequestHeads:
@@ -334,7 +342,7 @@ class RequestHeads:
         self._scheme = scheme
         self._authority = authority
         self._user_agent = user_agent
-        self._known: dict[tuple[str, str | None], Headers] = {}
+        self._known: dict[str, Headers] = {}  # by path: headers without a timeout
         self._recent: dict[str, tuple[float, float, Headers]] = {}  # by path: headers for timeouts above a, up to b
         self._last: tuple[Headers, Metadata, Headers] = (), NOTHING, ()  # headers, added metadata, and their sum
 
@@ -342,13 +350,12 @@ class RequestHeads:
         """Return a request's HTTP/2 headers as the function `request_headers` builds them, but cached if possible."""
         low, high, head = self._recent.get(path, _NOT_RECENT)
         if timeout is None:
-            head = self._head(path, None)
+            head = self._known.get(path) or self._add_method(path)
         elif timeout <= low or timeout > high:
-            if _is_unlimited(path, timeout):
-                head = self._head(path, None)
-            else:
+            head = self._known.get(path) or self._add_method(path)
+            if not _is_unlimited(path, timeout):
                 text, low, high = round_timeout(timeout)
-                head = self._head(path, text)
+                head = _with_timeout(head, text)
                 self._recent[path] = low, high, head
         if metadata is NOTHING:
             return head
@@ -368,16 +375,12 @@ class RequestHeads:
             self._known.clear()
             self._recent.clear()
 
-    def _head(self, path: str, text: str | None) -> Headers:
-        head = self._known.get((path, text))
-        if head is None:
-            head = _request_head(path, self._scheme, self._authority, text, self._user_agent)
-            if self._fixed or self._extra:
-                head += self._fixed + self._extra
-            if len(self._known) >= _HEADS:
-                self._known.clear()
-                self._recent.clear()
-            self._known[path, text] = head
+    def _add_method(self, path: str) -> Headers:
+        if len(self._known) >= _HEADS:
+            self._known.clear()
+            self._recent.clear()
+        head = _request_head(path, self._scheme, self._authority, self._user_agent) + self._fixed + self._extra
+        self._known[path] = head
         return head
 
 
@@ -449,7 +452,7 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
     if block.is_oversized:
         return Outcome(Status.RESOURCE_EXHAUSTED, _OVERSIZED, (), metadata)
     message = decode_message(fields.get("grpc-message", ""))
-    if not _STATUS.fullmatch(text) or int(text) > max(Status):
+    if not _STATUS.fullmatch(text) or int(text) > _LAST_STATUS:
         message = f"grpc-status {quote(text)!r} is invalid" + (f": {message}" if message else "")
         return Outcome(Status.UNKNOWN, message, (), metadata)
     details = Metadata.decode([("details-bin", fields[DETAILS])]).get("details-bin") if DETAILS in fields else None

@@ -11,6 +11,7 @@ import re
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import TypeVar, overload
 from urllib.parse import unquote_to_bytes
 
@@ -36,6 +37,9 @@ _NAME = re.compile(r"[0-9a-z_.-]+")
 # Visible ASCII, space and obs-text (RFC 9110 §5.5). gRPC asks for printable ASCII, but we must be able to forward any
 # value that an HTTP peer may send us. No control characters, so no CR, LF or NUL.
 _TEXT = re.compile("[\x20-\x7e\x80-\xff]*")
+#: Values of these lengths, such as tokens, are checked only once while they keep coming. That holds at most 256 KB.
+_LONG = range(128, 4097)
+_match_long_text = lru_cache(64)(_TEXT.fullmatch)
 _UNSAFE_IN_MESSAGE = re.compile(rb"[^\x20-\x24\x26-\x7e]|\A | \Z")
 
 #: The two headers of gRPC that applications may see and set (gRFC A6). By the first, a server sets the delay of a retry
@@ -77,7 +81,8 @@ class Metadata:
 
     def __init__(self, metadata: MetadataLike | None = None) -> None:
         self._headers: Headers | None = None  # kept after the first `encode`, since many calls share one Metadata
-        pairs = metadata.items() if isinstance(metadata, Mapping) else metadata or ()
+        is_list = type(metadata) is list  # for speed, since `isinstance` takes long for an abstract class
+        pairs = metadata.items() if not is_list and isinstance(metadata, Mapping) else metadata or ()
         self._pairs: tuple[tuple[str, Value], ...] = tuple(pairs)
 
     @staticmethod
@@ -110,7 +115,7 @@ class Metadata:
     def _encode(self) -> Headers:
         headers: list[tuple[str, str]] = []
         for name, value in self._pairs:
-            if not _is_name(name):
+            if not isinstance(name, str) or not _NAME.fullmatch(name):
                 raise MetadataError(f"metadata name {quote(str(name))!r}: only 0-9 a-z _ . - are allowed")
             if self._is_reserved(name):
                 raise MetadataError(f"metadata name {name!r} is reserved")
@@ -120,7 +125,7 @@ class Metadata:
                 headers.append((name, b64encode(value).rstrip(b"=").decode("ascii")))
             elif not isinstance(value, str):
                 raise MetadataError(f"metadata {name!r}: the value must be str (bytes need a name that ends in -bin)")
-            elif not _TEXT.fullmatch(value):
+            elif not (_match_long_text(value) if len(value) in _LONG else _TEXT.fullmatch(value)):
                 raise MetadataError(f"metadata {name!r}: the value holds control or non-Latin characters; use -bin")
             else:
                 headers.append((name, value.strip(" ")))
@@ -175,7 +180,10 @@ class Metadata:
         return [value for _, value in self._pairs]
 
     def __contains__(self, name: object) -> bool:
-        return any(key == name for key, _ in self._pairs)
+        for key, _ in self._pairs:  # noqa: SIM110  # a generator would take three times as long
+            if key == name:
+                return True
+        return False
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.keys())
@@ -227,11 +235,6 @@ def encode_message(text: str) -> str:
 def decode_message(text: str) -> str:
     """Decode a grpc-message; never raises. Broken escapes stay as they are; bytes that are not UTF-8 become U+FFFD."""
     return unquote_to_bytes(text.encode("latin-1", "replace")).decode("utf-8", "replace")
-
-
-def _is_name(name: object) -> bool:
-    """Return whether `name` is a string that is valid as a key of gRPC metadata. Any other object gives False."""
-    return isinstance(name, str) and _NAME.fullmatch(name) is not None
 
 
 def _decode_binary(text: str) -> bytes | None:

@@ -16,7 +16,8 @@ _PER_SECOND = {"n": 1_000_000_000, "u": 1_000_000, "m": 1_000, "S": 1}
 _SECONDS = {"M": 60, "H": 3600}
 _TIMEOUT = re.compile(r"([0-9]{1,8})([HMSmun])")
 _MOST_DIGITS = 99_999_999
-_DIGITS_THAT_COUNT = 4
+#: For each number of digits: the step to which a number is rounded, so that four digits count.
+_STEPS = [10 ** max(0, digits - 4) for digits in range(10)]
 
 
 def encode_timeout(seconds: float) -> str:
@@ -41,12 +42,12 @@ def round_timeout(seconds: float) -> tuple[str, float, float]:
         raise ValueError(f"timeout of {seconds} s: nothing is left to wait for")
     seconds = min(seconds, LONGEST)
     for unit, per_second in _PER_SECOND.items():
+        if seconds * per_second > _MOST_DIGITS:
+            continue
         count = math.ceil(seconds * per_second)
         if count / per_second < seconds:  # float rounding made the product too small
             count += 1
-        if count > _MOST_DIGITS:
-            continue
-        step = 10 ** max(0, len(str(count)) - _DIGITS_THAT_COUNT)
+        step = _STEPS[len(str(count))]
         count = -(-count // step) * step
         if count <= _MOST_DIGITS:
             low = (count - step) / per_second
