@@ -8,6 +8,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any, NoReturn, cast
 
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite._text import ip_of
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError
@@ -56,11 +57,13 @@ def need_threads(what: str, count: int = 1) -> None:
     """
     done, threads = threading.Event(), list[threading.Thread]()
     try:
-        threads.extend(start_thread(done.wait, what) for _ in range(count))
+        threads.extend(start_thread(done.wait, what) for _ in range(count - 1))
+        threads.append(start_thread(done.set, what))
     finally:
         done.set()
-        for thread in threads:
-            thread.join()
+        if running_loop() is None:  # the caller may fork next; an event loop must not wait for threads
+            for thread in threads:
+                thread.join()
 
 
 def resolve_if_threadless(host: str | None) -> list[str]:
