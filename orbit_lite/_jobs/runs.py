@@ -6,7 +6,6 @@ are Unix milliseconds.
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from orbit_lite._actors.workflows.execution.step_calls import StepCall
 from orbit_lite._actors.workflows.launching import start_options
 from orbit_lite._actors.workflows.messages import start_arguments
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.model import AddressableReference, Json
 
@@ -184,7 +184,7 @@ def earlier_failures_sync(context: ActorContext) -> list[Failure]:
     """
     if _is_first_attempt():
         return []
-    return asyncio.run_coroutine_threadsafe(earlier_failures(context), _host_of(context).loop).result()
+    return run_from_thread(earlier_failures(context), _host_of(context).loop).result()
 
 
 def _is_first_attempt() -> bool:

@@ -24,6 +24,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from orbit_lite._runtime.futures import settle
 from orbit_lite._runtime.internals import abandon_task, finish_closing_transports, running_loop
 from orbit_lite._runtime.nesting import is_known
+from orbit_lite._runtime.outcomes import Outcome
 from orbit_lite.background import create_task, in_forked_child
 
 _Owner = TypeVar("_Owner")
@@ -125,7 +126,9 @@ class _Hook:
             drop()
         self.closers.clear()
         for future in list(self.pending):
-            if isinstance(future, asyncio.Task):
+            if isinstance(future, Outcome):
+                abandon_task(future.task)
+            elif isinstance(future, asyncio.Task):
                 abandon_task(future)
         finish_closing_transports(self._loop)  # such as those of the dials that have just ended
 

@@ -39,6 +39,7 @@ from operator import attrgetter
 from typing import Any, Final, Protocol, cast
 
 from orbit_lite._runtime.futures import Batched, settle, tell
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.answers import ACTORS_OF, NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import PER_ITEM, Commit
 from orbit_lite._store.entry import FIRST_PACKED, WITH_RELEASES, Draft, name_parts
@@ -485,7 +486,7 @@ class Journal:
         """
         size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + PER_ITEM))
         groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]
-        epochs = await asyncio.gather(*(self._ask("claims", _encoded(*group)) for group in groups))
+        epochs = await gather(*(self._ask("claims", _encoded(*group)) for group in groups))
         return [epoch for group, epoch in zip(groups, epochs, strict=True) for _ in group]
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
@@ -500,7 +501,7 @@ class Journal:
         await self._ask("updates", [bytes(update)])
 
     async def _fire(self, numbers: Sequence[int], due: int, at: int) -> None:
-        await asyncio.gather(*(self.update(lite.RecordedCallUpdate(number, due, at_ms=at)) for number in numbers))
+        await gather(*(self.update(lite.RecordedCallUpdate(number, due, at_ms=at)) for number in numbers))
 
     async def _takes_plans(self) -> bool:
         """Return whether the update of a scheduled call may have the fields `plan_due_ms`, `plan_ms` and `fired_ms`.

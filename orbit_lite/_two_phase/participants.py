@@ -11,13 +11,14 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from orbit_lite._runtime.outcomes import future_of, gather
 from orbit_lite._store.answers import without_holder
 from orbit_lite._two_phase.entries import Close, Hold, Refused
 from orbit_lite._two_phase.ledger import Ledger
 from orbit_lite._two_phase.machine import Branch
 from orbit_lite._two_phase.participant import DUTIES, BranchState, Duty, Order, branch_name
 from orbit_lite._two_phase.ports import Resource
-from orbit_lite.background import Tasks, create_task
+from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -126,7 +127,7 @@ class Participants:
     check: Callable[[TransactionId], Awaitable[None]] | None = None
     #: Returns the actor for which all members take an ambiguous key.
     agreed_actor: Callable[[AddressableReference], AddressableReference] = lambda actor: actor
-    _working: dict[str, asyncio.Task[None]] = field(default_factory=dict)  # by `branch_name`
+    _working: dict[str, asyncio.Future[None]] = field(default_factory=dict)  # by `branch_name`
     _is_closed: bool = False
     _ready: set[Branch] = field(default_factory=set)  # the branches for which this node has voted YES
     #: By transaction: when to ask next, and how often it was asked.
@@ -163,7 +164,7 @@ class Participants:
         for hold in self.ledger.machine.held_in(message.transaction_id.id):
             tasks.append(task := _Task(hold.transaction, hold.participant, sender))
             task.reason = message.state.details or ""
-        results = await asyncio.gather(*(self._carry_out(order, task) for task in tasks), return_exceptions=True)
+        results = await gather(*(self._carry_out(order, task) for task in tasks), return_exceptions=True)
         for error in results:
             if error is not None:
                 raise error
@@ -186,11 +187,11 @@ class Participants:
             raise DrainingError("the node takes no part in transactions any more")
         if len(self._working) >= MAX_WORK:
             raise OverloadedError(f"{MAX_WORK} participants are at work on this node")
-        work = self._working[branch] = create_task(self._begin(order, task), name=f"{order.value} {task.name}")
+        work = self._working[branch] = future_of(self._begin(order, task), name=f"{order.value} {task.name}")
         work.add_done_callback(lambda done: self._finished(branch, done))
         await asyncio.shield(work)
 
-    def _finished(self, branch: str, work: asyncio.Task[None]) -> None:
+    def _finished(self, branch: str, work: asyncio.Future[None]) -> None:
         del self._working[branch]
         if not work.cancelled():
             work.exception()  # the caller has it, if it still waits

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from orbit_lite._runtime.futures import settle
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import DrainingError
 
 __all__ = ["Questions"]
@@ -27,7 +27,7 @@ class Questions(Generic[_K, _V]):
     def __init__(self, find: Callable[[_K], Coroutine[Any, Any, _V]]) -> None:
         self._find = find
         self._open: dict[_K, _Question[_V]] = {}
-        self._tasks: set[asyncio.Task[_V]] = set()
+        self._tasks: set[asyncio.Future[_V]] = set()
 
     async def ask(self, key: _K) -> _V:
         """Return the result of `find(key)`, and join a call for this key if one is running.
@@ -37,7 +37,7 @@ class Questions(Generic[_K, _V]):
         question = self._open.get(key)
         if question is None:
             # It runs in an empty context, because it serves all callers and must not have the first one's deadline.
-            task = create_task(self._find(key), context=contextvars.Context())
+            task = future_of(self._find(key), context=contextvars.Context())
             question = self._open[key] = _Question(task, {})
             self._tasks.add(task)
             task.add_done_callback(lambda _: self._ended(key, question))
@@ -75,5 +75,5 @@ class Questions(Generic[_K, _V]):
 class _Question(Generic[_V]):
     """One running call of `find`, and a future for each caller that waits for it, in the order of their arrival."""
 
-    task: asyncio.Task[_V]
+    task: asyncio.Future[_V]
     askers: dict[asyncio.Future[_V], None]

@@ -25,6 +25,7 @@ from typing import Any, Final
 from orbit_lite._jobs.feeders import FedNode, Stop
 from orbit_lite._jobs.runs import class_path
 from orbit_lite._runtime.django import close_connections
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite.background import start_thread
 from orbit_lite.backoff import Backoff
 from orbit_lite.django._actor import start_of
@@ -165,7 +166,7 @@ class _OutboxFeeder:
         room = _MAX_STARTS - len(self._starts)
         if room and until_due == 0 and self._ask_node() is not None:
             for row in table.claim(room, _CLAIM, [row.id for row in self._starts], new_claim(self._node.node_id)):
-                self._starts[row] = asyncio.run_coroutine_threadsafe(self._start(row), self._loop)
+                self._starts[row] = run_from_thread(self._start(row), self._loop)
         if self._starts:
             wait(self._starts.values(), _POLL)
             self._write_outcomes(table)

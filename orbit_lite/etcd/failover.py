@@ -19,6 +19,7 @@ from math import inf
 from time import monotonic
 from typing import TypeVar
 
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.backoff import Backoff
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectError, Executed, OrbitError
@@ -152,7 +153,7 @@ class Failover:
     async def _look_up(self, timeout: float) -> None:
         """Resolve the endpoints' host names, and treat each resulting address as a member to try."""
         self._departures = 0
-        found = await asyncio.gather(*(self._addresses(channel.endpoint, timeout) for channel in self.channels))
+        found = await gather(*(self._addresses(channel.endpoint, timeout) for channel in self.channels))
         urls = [url for addresses in found for url in addresses]
         if self.pool.is_closed:
             return

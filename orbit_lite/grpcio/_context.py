@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from orbit_lite._runtime.baton import in_place_of
 from orbit_lite._runtime.host import ssl
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.background import spawn
 from orbit_lite.errors import OrbitError, Status
@@ -296,7 +297,7 @@ class ThreadContext(Context, api.ServicerContext):
     def _break(self, error: OrbitError) -> api.RpcError:
         """End the call with `error` while its handler still runs. Return the exception to raise in the handler."""
         if self._unsent and self._thread == get_ident() and self.is_active():
-            asyncio.run_coroutine_threadsafe(self._flush(), self._call.stream.loop).exception()
+            run_from_thread(self._flush(), self._call.stream.loop).exception()
         self._error, self._is_cancelled = error, True
         post(self._call.stream.loop, self._finish, error)
         if (task := self._call.task) is not None:
@@ -308,7 +309,7 @@ class ThreadContext(Context, api.ServicerContext):
         if not self.is_active():
             raise api.RpcError("the call is over")
         try:
-            return asyncio.run_coroutine_threadsafe(work(*args), self._call.stream.loop).result()
+            return run_from_thread(work(*args), self._call.stream.loop).result()
         except OrbitError as error:
             if isinstance(error, ValueError):  # the handler's metadata
                 raise

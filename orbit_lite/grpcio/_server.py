@@ -14,6 +14,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite._system.sockets import take_over
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
@@ -213,13 +214,13 @@ class _Server(BaseServer, api.Server):
 
     def start(self) -> None:
         self._loop = shared_loop()
-        asyncio.run_coroutine_threadsafe(self._start(), self._loop).result()
+        run_from_thread(self._start(), self._loop).result()
 
     def stop(self, grace: float | None) -> threading.Event:
         if sys.is_finalizing() or self._loop not in (None, shared_loop()):  # it has ended, or runs in the parent
             self._stopped.set()
         if not self._stopped.is_set():
-            begun = asyncio.run_coroutine_threadsafe(self._begin_stop(grace, self._stopped.set), shared_loop())
+            begun = run_from_thread(self._begin_stop(grace, self._stopped.set), shared_loop())
             if can_wait_for(shared_loop()):
                 begun.result()
                 self._stopped.wait(None if grace is None else 0)

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, cast
 
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
@@ -251,7 +252,7 @@ class LeaderWork:
 
         caller = cast("asyncio.Task[Any]", asyncio.current_task())
         earlier_cancellations = caller.cancelling()
-        task = create_task(call(), name=f"work of the leader in term {term}")
+        task = future_of(call(), name=f"work of the leader in term {term}", expected=Exception)
         self.changes.listeners.append(cancel_if_deposed)
         try:
             await task  # cancelling the caller cancels the task, too, and waits for it

@@ -18,7 +18,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final, TypeVar
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, OverloadedError, ParseError, Status
 from orbit_lite.model import NodeId
 from orbit_lite.raft._meters import Meter, Meters
@@ -133,7 +133,7 @@ class StateSource:
                 opened.callback(close, pieces)  # also if the receiver has left meanwhile
                 return index, pieces
 
-            copying = create_task(in_thread(begin))
+            copying = future_of(in_thread(begin))
             try:
                 while not (await asyncio.wait([copying], timeout=_SIGN))[0]:
                     yield StatePiece(0)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 
 __all__ = ["values_of"]
 
@@ -34,7 +34,7 @@ async def values_of(
             if not values.full():  # else the loop below finds the task done
                 values.put_nowait(_END)
 
-    task = create_task(run())
+    task = future_of(run(), expected=Exception)
     try:
         while not (task.done() and values.empty()) and (value := await values.get()) is not _END:
             yield cast(_T, value)

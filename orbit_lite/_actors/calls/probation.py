@@ -33,6 +33,7 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.idempotency import is_from_key
 from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._runtime.futures import Batched
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Attempt, ChangeSet, NodeId, Records
@@ -269,7 +270,7 @@ class Probation:
         of `record`.
         """
         try:
-            await asyncio.shield(self._leave(record, content))
+            await asyncio.shield(future_of(self._leave(record, content)))
         except CommitRefused:
             if await self._records.recall(record.id) is None:
                 raise

@@ -25,6 +25,7 @@ from orbit_lite._actors.turns.usage import Usage, Writes
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
 from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite.errors import ClusterError, InvocationFailed, OrbitError, OverloadedError
 from orbit_lite.model._limits import LARGEST_IN_FLIGHT, LARGEST_ROWS, LONGEST_ROW_KEY, rows_problem
 from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
@@ -299,7 +300,7 @@ class Access:
     async def _read(self, kind: type[GetRows | ScanRows], *arguments: Any) -> RowPage:
         turns = cast(Turns, self._turns)  # without a node, the buffer has all rows, and this is not called
         if get_ident() != turns.thread:
-            reading = asyncio.run_coroutine_threadsafe(self._read(kind, *arguments), turns.host.loop)
+            reading = run_from_thread(self._read(kind, *arguments), turns.host.loop)
             return await asyncio.wrap_future(reading)
         self._rows.reads += 1
         if kind is ScanRows or not self._rows.reads % _READS_IN_A_ROW:

@@ -21,6 +21,7 @@ from typing import cast
 
 from orbit_lite._actors.indexes.fields import Field, Indexes, shortened
 from orbit_lite._actors.indexes.fingerprint import fingerprint
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.keys import NONE, after
 from orbit_lite._store.prepared import committed_state
 from orbit_lite.errors import CommitRefused, OrbitError, quote
@@ -163,7 +164,7 @@ class Filler:
                 return True
         has_filled, problem, is_right = False, "", True
         while page.actors:
-            for outcome in await asyncio.gather(*map(self._fill, page.actors), return_exceptions=True):
+            for outcome in await gather(*map(self._fill, page.actors), return_exceptions=True):
                 if isinstance(outcome, BaseException):
                     raise outcome
                 problem, is_right = problem or outcome[0], is_right and outcome[1]

@@ -18,6 +18,7 @@ from orbit_lite._actors.queues.declaring import queue_of, waiting_flag_time
 from orbit_lite._actors.queues.listing import is_known
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LaterCall, Records
@@ -103,7 +104,7 @@ class _WorkflowAudit:
         unchecked = {number: flags[number] for number in sorted(flags.keys() - self._checked | {oldest})}
         # Concurrent reads share their round trips to a database. Each call is ["wake", id].
         reads = (saved_run(self._records, flag.target, json.loads(flag.arguments)[1]) for flag in unchecked.values())
-        for (number, flag), run in zip(unchecked.items(), await asyncio.gather(*reads), strict=True):
+        for (number, flag), run in zip(unchecked.items(), await gather(*reads), strict=True):
             if run is None or run.ticket is None or not run.ticket.is_for(self._queue, actor_to_text(flag.target)):
                 return True
             if number == oldest and not await is_known(self._records, run.ticket):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
@@ -13,6 +12,7 @@ from orbit_lite._actors.queues.rows import AGES, HOLDERS, SUMMARY, Summary
 from orbit_lite._actors.runs.layout import QUEUE
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import latest_rows
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.keys import after
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._actor_text import actor_from_text
@@ -66,7 +66,7 @@ async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[d
     """
     queues = dict.fromkeys(declared, _SavedQueue(Summary(), 0))
     actors = [actor async for actor in _queue_actors(records)]
-    saved = await asyncio.gather(*(_read_queue(records, actor) for actor in actors))  # they share their round trips
+    saved = await gather(*(_read_queue(records, actor) for actor in actors))  # they share their round trips
     queues.update(zip((str(actor.key.value) for actor in actors), saved, strict=True))
     listing = []
     for name in sorted(queues):

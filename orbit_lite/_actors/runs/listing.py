@@ -23,6 +23,7 @@ from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.runs.reading import latest_rows
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED, RunState
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text, key_of
@@ -253,7 +254,7 @@ async def _page_of(source: AsyncIterator[_Read], asked: FindRuns, wanted: Collec
 async def _read_all(sources: Iterable[_Source]) -> AsyncIterator[_Read]:
     """Yield the runs of these actors, in order."""
     for batch in _batches(sources):
-        first_reads = await asyncio.gather(*(source.read(source.start.key) for source in batch))
+        first_reads = await gather(*(source.read(source.start.key) for source in batch))
         for source, first_read in zip(batch, first_reads, strict=True):
             runs, key = first_read
             yield _Read(runs, _Position(source.start.actor, key))
@@ -360,7 +361,7 @@ async def _actor_pages(
     types = [first_type] if first_type else [*await types_after("", _PAGE)]
     while types:
         scans = [ScanActors(name, after=last, limit=_PAGE) for name in types[: _AT_ONCE if last is None else 1]]
-        answers = await asyncio.gather(*(records.read([scan]) for scan in scans))
+        answers = await gather(*(records.read([scan]) for scan in scans))
         actors: list[SavedActor] = []
         last = None
         for [page] in cast("list[list[ActorPage]]", answers):
@@ -384,7 +385,7 @@ async def _count_runs(records: Records, actors: Sequence[SavedActor], space: str
     try:
         pages = cast("list[RowPage]", await records.read([question(saved.actor, saved.epoch) for saved in actors]))
     except CommitRefused:  # an actor was activated meanwhile
-        pages = await asyncio.gather(*(latest_rows(records, saved.actor, question, saved.epoch) for saved in actors))
+        pages = await gather(*(latest_rows(records, saved.actor, question, saved.epoch) for saved in actors))
     if run_id:
         return [sum(data is not None for _, data in page.rows) for page in pages]
     return [_PAGE if page.count is None else page.count for page in pages]

@@ -21,6 +21,7 @@ from typing import Final
 from orbit_lite._actors.scheduled.crashes import Crashes
 from orbit_lite._actors.scheduled.plans import SLACK_MS, Plan
 from orbit_lite._actors.scheduled.schedule import is_cron
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState
@@ -228,7 +229,7 @@ class Corrections:
                     update = correction(call, now, self._longest_wait_of(actor, call) if with_drivers else None)
                     if update is not None and call.at_ms < FAILED_RUN_DUE:
                         updates.append(update)
-                await asyncio.gather(*map(self._journal.update, updates))
+                await gather(*map(self._journal.update, updates))
             except OrbitError as error:
                 _log.debug("the times of scheduled calls are checked later: %s", error)
                 await asyncio.sleep(_RETRY_PAUSE)

@@ -19,9 +19,9 @@ from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import raise_original
 from orbit_lite._actors.subscriptions.events import CURSOR, NOW, stamp_in
 from orbit_lite._actors.subscriptions.feed import Batch, Outlet
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.forms import Form
-from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import (
@@ -128,7 +128,7 @@ class _Reader:
         self._waiter: asyncio.Future[None] | None = None  # the subscriber's
         self._room: asyncio.Future[None] | None = None
         batches = follow(caller._subscribe, topic, is_patient=True, outlet=self._take)
-        self.task = create_task(self._read(batches), name="subscription", loop=self._loop)
+        self.task = future_of(self._read(batches), name="subscription", loop=self._loop, expected=Exception)
         self.task.add_done_callback(self._ended)
 
     async def _read(self, batches: Attempt) -> None:
@@ -153,7 +153,7 @@ class _Reader:
         waiter.set_result(None)
         return len(updates)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _ended(self, task: asyncio.Future[None]) -> None:
         if not task.cancelled():
             task.exception()  # else asyncio would log it, if the subscriber has left
         _wake(self._waiter)

@@ -22,9 +22,9 @@ from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.transactions.running import Run, run_transaction, without_stamp
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._runtime.futures import when_done
+from orbit_lite._runtime.outcomes import future_of, gather
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import parse_result, render_arguments
-from orbit_lite.background import create_task
 from orbit_lite.errors import (
     ClusterError,
     CommitRefused,
@@ -344,7 +344,7 @@ class Transactions:
         others = [home for home in homes if home != self.node_id]
         was_held = self.locks.roll_back(attempt) or self.node_id not in homes
         try:
-            answers = await asyncio.gather(*(self._roll_back(home, attempt) for home in others))
+            answers = await gather(*(self._roll_back(home, attempt) for home in others))
         except asyncio.CancelledError:
             self.undo_elsewhere(others, attempt)
             raise
@@ -370,7 +370,7 @@ class Transactions:
             self.spawn(self._undo(others, attempt), f"roll back {attempt.id}")
 
     async def _undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        await asyncio.gather(*(self._roll_back(home, attempt) for home in homes))
+        await gather(*(self._roll_back(home, attempt) for home in homes))
 
     def finish(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
         """Apply the attempt's committed changes to this node's actors; see `Locks.commit`."""
@@ -612,11 +612,11 @@ class LocalRun:
             self._coordinator.spoil(problem)
         changes = self._coordinator.propose(result)
         if self.outside:
-            proposal = create_task(self._commit_outside(changes))
+            proposal = future_of(self._commit_outside(changes))
         elif not (has_ids or self.save) and all(change.version == change.read for change in changes.changes):
             return await self._end_reading(result)
         else:
-            proposal = asyncio.ensure_future((self.save or self._transactions.records.commit)(changes))
+            proposal = future_of((self.save or self._transactions.records.commit)(changes))
         when_done(proposal, self._decided)
         return await self._learn(proposal, changes)
 

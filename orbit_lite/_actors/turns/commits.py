@@ -16,8 +16,8 @@ from orbit_lite._actors.indexes.fields import WAIT_SHARE
 from orbit_lite._actors.turns.hooks import Observer
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._runtime.futures import when_done
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite._store.prepared import prepared_state
-from orbit_lite.background import create_task
 from orbit_lite.errors import (
     CommitRefused,
     Executed,
@@ -65,7 +65,7 @@ class Commits:
     def add(self, change: Change) -> None:
         """Start to commit a change of the actor. The actor's next call sees the change even before it is durable."""
         commit = self._records.commit(ChangeSet((change,)))
-        self.last = commit = commit if isinstance(commit, asyncio.Future) else asyncio.ensure_future(commit)
+        self.last = commit = commit if isinstance(commit, asyncio.Future) else future_of(commit)
         when_done(commit, self._committed)
         if change.spaces:
             when_done(commit, lambda _: self._activation.buffer.committed(change.version))
@@ -94,7 +94,7 @@ class Commits:
                 self._committed(commit)
 
         work = self._once_ready(self._records.commit(ChangeSet((change,))), change, running)
-        self.undecided = create_task(work, context=Context(), loop=self._host.loop)
+        self.undecided = future_of(work, context=Context(), loop=self._host.loop)
         self.undecided.add_done_callback(decided)
 
     async def _once_ready(self, commit: Awaitable[None], change: Change, running: Sequence[Any]) -> None:

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite._values.methods import refusal
 from orbit_lite.errors import InvalidQuery, Status, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Json, Outcome
@@ -154,7 +155,7 @@ class Scope:
         """Run a coroutine in the transaction's event loop and return its result. Any thread's loop may await this."""
         if asyncio.get_running_loop() is self.loop:
             return await work
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
+        return await asyncio.wrap_future(run_from_thread(work, self.loop))
 
 
 #: The innermost scope of the running code.

@@ -23,6 +23,7 @@ from orbit_lite._actors.turns.phases import FAIL, KEEP, RAISED, REJECTED, RUNNIN
 from orbit_lite._actors.turns.scope import current_scope, scope_of
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._runtime.futures import settle
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite._values.methods import Method
 from orbit_lite.model import Change, LaterCall, RecordedCall, Records
 
@@ -287,7 +288,7 @@ class Turns:
         """Return the actor's scheduled calls. The event loop of any thread may await this."""
         if get_ident() == self.thread:
             return await self.noting(self.records.recorded(self.host.reference))
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
+        return await asyncio.wrap_future(run_from_thread(self.scheduled(), self.host.loop))
 
     async def noting(self, read: Awaitable[_Answer]) -> _Answer:
         """Await a read from the store, and return its result.

@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from orbit_lite._admin.node import Node
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.journal import Journal
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ClusterError, Executed, OrbitError
@@ -60,14 +61,14 @@ class Fences:
             ClusterError: a node that may run actors has not confirmed the pause. The block has not run.
         """
         request = lite.HoldRequest(uuid.uuid4().hex, list(actors), [0] * len(actors))
-        _, problem = await asyncio.gather(self.hold(request), self._tell_others(request, is_release=False))
+        _, problem = await gather(self.hold(request), self._tell_others(request, is_release=False))
         if problem:
-            await asyncio.gather(self.release(request), self._tell_others(request, is_release=True, patience=0))
+            await gather(self.release(request), self._tell_others(request, is_release=True, patience=0))
             raise ClusterError(f"nothing has changed: {problem}", executed=Executed.NO)
         try:
             yield request.epochs
         finally:
-            await asyncio.gather(self.release(request), self._tell_others(request, is_release=True))
+            await gather(self.release(request), self._tell_others(request, is_release=True))
 
     async def hold(self, request: lite.HoldRequest) -> None:
         """Deactivate the request's actors on this node, and delay their activation until `release` or a timeout."""
@@ -128,7 +129,7 @@ class Fences:
                 await self._node.directory.refresh(actor_from_text(request.actors[0]))
             others = [view.node for view in self._node.directory.members() if not view.is_self]
             running = [node for node in others if node.status is not NodeStatus.STOPPED and node.id not in told]
-            await asyncio.gather(*(tell(node.id, node.url) for node in running))
+            await gather(*(tell(node.id, node.url) for node in running))
             if not problems or now() >= deadline:
                 return min(problems, default="")
             await asyncio.sleep(_PAUSE)

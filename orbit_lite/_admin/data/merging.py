@@ -7,7 +7,6 @@ since the nodes wait for them.
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import Final, cast
 
@@ -18,6 +17,7 @@ from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._admin.data.editor import Edit, Editor, Session
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.keys import after
 from orbit_lite._store.rules import RecordsState
 from orbit_lite._values.arguments import render_arguments
@@ -91,7 +91,7 @@ class ScheduleMerge:
         old = _Side(self._editor, self._old, old_loaded)
         new = _Side(self._editor, self._new, new_loaded)
         run_ids = [key.decode() async for key, _ in old.rows.reader(RUNS).scan(b"", None, limit=batch)]
-        await asyncio.gather(*(_move_run(old, new, run_id) for run_id in run_ids))
+        await gather(*(_move_run(old, new, run_id) for run_id in run_ids))
         self._is_done = len(run_ids) < batch
         return [old.edit(None if self._is_done else old_loaded.state), new.edit(new_loaded.state or old_loaded.state)]
 

@@ -12,7 +12,6 @@ The remaining work follows from the data alone, so an interrupted rename continu
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
@@ -30,6 +29,7 @@ from orbit_lite._admin.data.merging import ScheduleMerge
 from orbit_lite._admin.data.new_names import NewNames
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.keys import NONE
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeStatus
@@ -147,7 +147,7 @@ class Rename:
             The targets that cannot be merged with their old actor; see `ScheduleMerge.is_possible`.
         """
         merges = [ScheduleMerge(self._editor, AddressableReference(self._old, new.key), new) for new in targets]
-        are_possible = await asyncio.gather(*(merge.is_possible() for merge in merges))
+        are_possible = await gather(*(merge.is_possible() for merge in merges))
         self._merges += compress(merges, are_possible)
         return [target for target, is_possible in zip(targets, are_possible, strict=True) if not is_possible]
 
@@ -194,7 +194,7 @@ class Rename:
                     yield done
             if not has_found:
                 for start in range(0, len(paused), _BATCH):
-                    await asyncio.gather(*(self._resume(*run) for run in paused[start : start + _BATCH]))
+                    await gather(*(self._resume(*run) for run in paused[start : start + _BATCH]))
                 return
         raise ClusterError(
             f"actors keep scheduling calls to {quote(self._old)}: deploy the new name in their code, too"
@@ -348,9 +348,9 @@ class Rename:
         }
         owners = list({actor for one in references if one.call for actor in (one.owner, self._renamed(one.owner))})
         # Concurrent reads share their round trips to a database.
-        recorded = zip(owners, await asyncio.gather(*map(self._records.recorded, owners)), strict=True)
+        recorded = zip(owners, await gather(*map(self._records.recorded, owners)), strict=True)
         calls = {actor: {one.call.name: one.call for one in found} for actor, found in recorded}
-        new_rows = await asyncio.gather(*map(self._new_row, references))
+        new_rows = await gather(*map(self._new_row, references))
         for (owner, seen, run, space), row in zip(references, new_rows, strict=True):
             if seen is None:
                 if row is not None:

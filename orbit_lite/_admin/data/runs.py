@@ -27,6 +27,7 @@ from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.standstill import problem_of_queue, problem_of_run
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._values.arguments import KEYWORD, parse_arguments, render_named, split_stamps
 from orbit_lite._values.methods import Method
 from orbit_lite.actors import ActorSystem
@@ -125,7 +126,7 @@ class Runs(lite.RunsBase):
         """Return one page of the runs that match the filters, which `ListRunsRequest` describes. Raises OrbitError."""
         asked = FindRuns(actor_type, "", only, statuses, after, limit, run_id=run_id)
         found, cursor = await self._system._workflows.engine.lister.find(self._records, asked)
-        return lite.ListRunsResponse(await asyncio.gather(*(self._as_of_now(*one) for one in found)), cursor)
+        return lite.ListRunsResponse(await gather(*(self._as_of_now(*one) for one in found)), cursor)
 
     async def _as_of_now(self, actor: AddressableReference, run: RunRow) -> lite.Run:
         """Convert a saved workflow run to its protobuf message, with the current reason why it waits, if any.
@@ -252,7 +253,7 @@ class Runs(lite.RunsBase):
         self._check_caller("see queues")
         note = {} if QUEUE_TYPE in self._hosted_types() else {"limits": "no node has a queue, so these figures are old"}
         queues = [lite.RunQueue(**one | note) for one in await self.queues()]
-        holders = await asyncio.gather(*(holder_types(self._records, queue.name) for queue in queues))
+        holders = await gather(*(holder_types(self._records, queue.name) for queue in queues))
         for queue, types in zip(queues, holders, strict=True):
             queue.missing_types = self._missing.among(types)
         return lite.ListQueuesResponse(queues)
@@ -262,7 +263,7 @@ class Runs(lite.RunsBase):
         try:
             queues = await list_queues(self._records, self._system.registry._workflows.queues)
             busy = [queue for queue in queues if queue["depth"] or queue["running"]]
-            problems = await asyncio.gather(*(problem_of_queue(self._records, queue["name"]) for queue in busy))
+            problems = await gather(*(problem_of_queue(self._records, queue["name"]) for queue in busy))
             for queue, problem in zip(busy, problems, strict=True):
                 queue["problem"] = problem
             self._queues = queues

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Iterator
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
@@ -11,6 +10,7 @@ from orbit_lite._actors.runs.layout import INBOX_CALL, STOP_CALL
 from orbit_lite._actors.runs.rows import RunRow, StepRow, parent_call_name
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.crashes import Crashes
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._system.shell import shell_line
 from orbit_lite.model import AddressableReference, KeyKind, RecordedCall, Records
 from orbit_lite.telemetry.logs import redact
@@ -51,7 +51,7 @@ def _drivers(actor: AddressableReference, run: RunRow, steps: Iterable[StepRow])
 
 
 async def _first_problem(records: Records, calls: list[_Call]) -> str:
-    found = await asyncio.gather(*(records.recorded(actor, name) for actor, name in calls))
+    found = await gather(*(records.recorded(actor, name) for actor, name in calls))
     for (actor, _), saved in zip(calls, found, strict=True):
         problem = _describe(actor, saved[0], records.now()) if saved else ""
         if problem:

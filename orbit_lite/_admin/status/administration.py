@@ -6,7 +6,6 @@ actor is active, and which actors their transactions have locked.
 
 from __future__ import annotations
 
-import asyncio
 import platform
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -28,6 +27,7 @@ from orbit_lite._admin.status.reports import (
     TransactionListing,
 )
 from orbit_lite._admin.status.service import DrainOutcome
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.prepared import committed_state
 from orbit_lite.actors import ActorView
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
@@ -223,7 +223,7 @@ class Administration:
 
         members = self._node.directory.members()
         others = [view.node for view in members if not view.is_self and view.node.status is not NodeStatus.STOPPED]
-        await asyncio.gather(*map(ask, others))
+        await gather(*map(ask, others))
         return answers, tuple(sorted(silent))
 
     # ------------------------------------------------------------ the node

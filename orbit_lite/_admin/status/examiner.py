@@ -20,6 +20,7 @@ from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination, unmatched
 from orbit_lite._admin.status.disks import Disk, measure_disks
 from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite._system.files import sync_whole
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.background import create_task
@@ -59,7 +60,7 @@ class Examiner:
         self.stalls = Stalls()
         self._code = CodeDigests(node.actors.registry)
         self._ruled = () if (guard := node.protection.guard) is None else tuple(guard._rules._subjects())
-        self._measuring: asyncio.Task[Examination] | None = None
+        self._measuring: asyncio.Future[Examination] | None = None
         self._writing: asyncio.Task[tuple[float | None, Disk | None]] | None = None
         if node.config.raft:
             self.recorder.position = node.consensus.position
@@ -78,7 +79,7 @@ class Examiner:
         if not thoroughly:
             return self._examination()
         if self._measuring is None or self._measuring.done():
-            self._measuring = create_task(self._measure(), name="examination")
+            self._measuring = future_of(self._measure(), name="examination")
         return await asyncio.shield(self._measuring)
 
     async def close(self) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite._store.dump import Snapshot
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.authors import WRITES_PER_ROW
@@ -35,7 +36,6 @@ from orbit_lite._store.postgres.schema import (
 )
 from orbit_lite._store.postgres.snapshot import reading
 from orbit_lite._store.rules import SPAN_MS
-from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
 
 __all__ = ["Database"]
@@ -86,8 +86,8 @@ class Database:
         self._schema = address.schema or schema_of(cluster_id)
         self.writer, self.reader = self.connect(timeout), self.connect(timeout)
         self._read_ms, self._read_at = 0, 0.0
-        self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # the next read, which has not begun
-        self._loading: set[asyncio.Task[_Found]] = set()
+        self._batch: tuple[set[Lookup], asyncio.Future[_Found]] | None = None  # the next read, which has not begun
+        self._loading: set[asyncio.Future[_Found]] = set()
         self._turn = asyncio.Lock()
         self._refused_upgrade: tuple[float, OrbitError] | None = None
         self._confirmations = 0
@@ -236,7 +236,7 @@ class Database:
         """
         if self._batch is None:
             wanted = set[Lookup]()
-            task = create_task(self._load(wanted), name="read records", context=contextvars.Context())
+            task = future_of(self._load(wanted), name="read records", context=contextvars.Context())
             task.add_done_callback(self._loaded)
             self._loading.add(task)
             self._batch = wanted, task
@@ -247,7 +247,7 @@ class Database:
             raise type(error)(error.message) from error  # a read has changed nothing, however it failed
         return {lookup: task.result()[lookup] for lookup in lookups}
 
-    def _loaded(self, task: asyncio.Task[_Found]) -> None:
+    def _loaded(self, task: asyncio.Future[_Found]) -> None:
         self._loading.discard(task)
         if not task.cancelled():
             task.exception()  # marks it as retrieved: all callers may have left

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Generator
 from typing import Any
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.grpcio._interfaces import StatusCode
 from orbit_lite.grpcio._rpc import END, OK, WITHDRAWN
 from orbit_lite.grpcio.aio import _interfaces as api
@@ -31,7 +31,7 @@ class _Intercepted:
     _inner: Any = None  # the last call that the interceptor has begun, or the one that it has returned
 
     def __init__(self, intercept: Any, begin: Any, details: Any, request: Any, loop: Any) -> None:
-        self._task = create_task(self._run(intercept, begin, details, request), loop=loop)
+        self._task = future_of(self._run(intercept, begin, details, request), loop=loop, expected=api.AioRpcError)
 
     async def _run(self, intercept: Any, begin: Any, details: Any, request: Any) -> Any:
         async def proceed(details: Any, request: Any) -> Any:

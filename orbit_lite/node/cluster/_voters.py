@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
@@ -137,7 +138,7 @@ class Voters:
         """
         operations = Operations(self._consensus._running())
         candidates = self._candidates()
-        reasons = await asyncio.gather(*map(operations.why_no_vote, candidates))
+        reasons = await gather(*map(operations.why_no_vote, candidates))
         self._reasons = dict(zip(candidates, reasons, strict=True))
 
     async def _promote_ready(self) -> None:

@@ -22,6 +22,7 @@ from dataclasses import KW_ONLY, dataclass, field
 
 from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._admin.status.reports import Announcement
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.background import Tasks
 from orbit_lite.directory import MemberTable, Observation
 from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote
@@ -93,7 +94,7 @@ class Announcer:
             async with asyncio.timeout(timeout):
                 # Each peer adds the nodes that it knows before it is told.
                 while waiting := [peer.is_told for peer in self._peers.values() if not peer.is_told.is_set()]:
-                    await asyncio.gather(*(told.wait() for told in waiting))
+                    await gather(*(told.wait() for told in waiting))
 
     def add(self, endpoint: str, *, is_seed: bool = False) -> None:
         """Start sending this node's description to `endpoint` regularly.
@@ -131,7 +132,7 @@ class Announcer:
 
         Failures are not raised.
         """
-        attempts = asyncio.gather(*map(self._announce, self._peers.values()), return_exceptions=True)
+        attempts = gather(*map(self._announce, self._peers.values()), return_exceptions=True)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await attempts

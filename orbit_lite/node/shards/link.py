@@ -20,6 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast
 
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import ConnectionLost, InternalError, OrbitError
 from orbit_lite.node.shards.packing import pack, unpack
 
@@ -166,7 +167,7 @@ class Link(asyncio.Protocol):
             self._send(_ERROR, number, error)
             return
         if inspect.isawaitable(result):
-            work = self._serving[number] = asyncio.ensure_future(result)
+            work = self._serving[number] = future_of(result)
             work.add_done_callback(partial(self._reply, name, number))
         else:
             self._send(_RESULT, number, result)

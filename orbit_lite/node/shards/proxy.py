@@ -18,6 +18,7 @@ from typing import Final
 from orbit_lite._actors.calls.outages import Database
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.scheduled.clock import monotonic_ms
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId, Records, TransactionEnd
 from orbit_lite.model.shards import shard_of, split_shard
@@ -112,7 +113,7 @@ class Proxy:
         """
         lost = self._ownership.given_up
         for start in range(0, len(lost), _RELEASED_AT_ONCE):
-            if not all(await asyncio.gather(*map(self._try_release, lost[start : start + _RELEASED_AT_ONCE]))):
+            if not all(await gather(*map(self._try_release, lost[start : start + _RELEASED_AT_ONCE]))):
                 return
 
     async def _try_release(self, reference: AddressableReference) -> bool:

@@ -21,6 +21,7 @@ from typing import Final, cast
 from orbit_lite import __version__
 from orbit_lite._admin.stalls.watchdog import Watchdog
 from orbit_lite._admin.status.diagnosis import send_stall
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.errors import ConfigurationError
@@ -236,7 +237,7 @@ class Shard:
 
     async def quiesce(self, timeout: float) -> int:
         """Refuse new calls, and wait at most `timeout` seconds for the running calls. Return how many have ended."""
-        _, ended = await asyncio.gather(self._hosting.drain_calls(timeout), self._actors.quiesce(timeout))
+        _, ended = await gather(self._hosting.drain_calls(timeout), self._actors.quiesce(timeout))
         return ended
 
     async def finish(self, timeout: float) -> None:

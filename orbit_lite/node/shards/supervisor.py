@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from orbit_lite import __version__
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite._system import unix_family
 from orbit_lite._system.files import take_lock, user_id
 from orbit_lite.background import Tasks
@@ -134,7 +135,7 @@ class Supervisor:
         except OSError as error:
             raise IoError(f"cannot make the sockets of the shards: {error}; set TMPDIR to a writable folder") from error
         self.slots = [self._make_slot(index, unix) for index, unix in enumerate(others, 1)]
-        for result in await asyncio.gather(*(slot.start() for slot in self.slots), return_exceptions=True):
+        for result in await gather(*(slot.start() for slot in self.slots), return_exceptions=True):
             if result is not None:
                 raise result
         for refusal in self._refusals.values():
@@ -206,7 +207,7 @@ class Supervisor:
     async def _stop_shards(self) -> None:
         await self._tasks.cancel()
         self._folder.close()  # first: without shards, nobody would remove it if this process is killed
-        await asyncio.gather(*(slot.stop() for slot in self.slots))
+        await gather(*(slot.stop() for slot in self.slots))
 
     async def _close(self) -> None:
         with self._owned:
@@ -346,7 +347,7 @@ class Supervisor:
             except ConnectionLost:
                 return None
 
-        answers = await asyncio.gather(*(one(slot.index, slot.link) for slot in self.slots if slot.link is not None))
+        answers = await gather(*(one(slot.index, slot.link) for slot in self.slots if slot.link is not None))
         return [answer for answer in answers if answer is not None]
 
     def _check_grants(self) -> None:

@@ -6,7 +6,6 @@ A method of `ActorSystem` that must cover the whole node needs an override in `N
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import Counter
 from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.dispatch import is_new_work
 from orbit_lite._actors.system import ActorsDrained
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
@@ -83,7 +83,7 @@ class NodeActors(ShardActors):
     others: Supervisor
 
     async def _everywhere(self, here: Awaitable[_T], name: str, *arguments: object) -> list[_T]:
-        theirs, ours = await asyncio.gather(self.others.command(name, *arguments), here)
+        theirs, ours = await gather(self.others.command(name, *arguments), here)
         return [ours, *theirs]
 
     def _call(self, *arguments: Any, **options: Any) -> ActorCall:
@@ -138,14 +138,14 @@ class NodeActors(ShardActors):
         await self._everywhere(super().leave(timeout), "leave", timeout)
 
     async def _finish_steps(self, timeout: float, has_successors: bool) -> ActorsDrained:
-        theirs, ours = await asyncio.gather(
+        theirs, ours = await gather(
             self.others._wind_down("_finish_steps", timeout, has_successors),
             super()._finish_steps(timeout, has_successors),
         )
         return _total([ours, *theirs])
 
     async def drain(self, timeout: float) -> ActorsDrained:
-        done = [ActorsDrained(sum(await asyncio.gather(self.others.quiesce(timeout), self.quiesce(timeout))))]
+        done = [ActorsDrained(sum(await gather(self.others.quiesce(timeout), self.quiesce(timeout))))]
         for _ in range(_LAST_ROUNDS):
             done += (last := await self._everywhere(super().drain(0.0), "drain", 0.0))
             if not any(one.deactivated for one in last):

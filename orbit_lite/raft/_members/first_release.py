@@ -13,6 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, runtime_checkable
 
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.node import RaftCore
@@ -60,7 +61,7 @@ async def await_upgrade(
     awaited: list[NodeId] = []
     while True:
         others = [member.node_id for member in core.configuration.members if member.node_id != core.node_id]
-        answers = await asyncio.gather(*(_is_upgraded(transport, node_id) for node_id in others))
+        answers = await gather(*(_is_upgraded(transport, node_id) for node_id in others))
         before, awaited = awaited, [node_id for node_id, is_new in zip(others, answers, strict=True) if not is_new]
         if core.configuration.members and not awaited:
             break

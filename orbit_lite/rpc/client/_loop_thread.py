@@ -15,6 +15,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from orbit_lite._runtime.blocking import HOST, refuse_coroutines
 from orbit_lite._runtime.greenlets import run_loop
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite.background import is_exiting, start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc.client.handover import PATIENCE, loop_without_thread, run_loop_without_thread
@@ -91,7 +92,7 @@ class LoopThread:
         with self._lock:
             if self.is_closed or self._loop is None:
                 raise self.closed_error()
-            return asyncio.run_coroutine_threadsafe(begin(), self._loop)
+            return run_from_thread(begin(), self._loop)
 
     def closed_error(self) -> ConnectError:
         """Return the error for a call after `stop`."""

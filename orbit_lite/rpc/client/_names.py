@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 
 from orbit_lite._runtime.host import resolve_if_threadless
 from orbit_lite._runtime.loop_hooks import cancel_before_close
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 
 #: Seconds before the next address of a name is tried in parallel (RFC 8305 §5).
 ATTEMPT_DELAY = 0.25
@@ -53,7 +53,7 @@ class _Lookup:
         loop = asyncio.get_running_loop()
         self._key = key
         self._timer = loop.call_later(KEPT_TIME, self.forget, context=Context())
-        self.task = cancel_before_close(create_task(_look_up(host, port), name=f"look up {host}", context=Context()))
+        self.task = cancel_before_close(future_of(_look_up(host, port), name=f"look up {host}", context=Context()))
         self.task.add_done_callback(self._forget_failure)
 
     def _forget_failure(self, _: object) -> None:
@@ -85,7 +85,7 @@ async def connect_to_any(addresses: Sequence[SocketAddress]) -> socket.socket:
     """Return a socket that is connected to one of the addresses. Raises OSError."""
     untried = _alternate_families(addresses)
     sockets: list[socket.socket] = []
-    running: set[asyncio.Task[socket.socket]] = set()
+    running: set[asyncio.Future[socket.socket]] = set()
     errors: list[OSError] = []
 
     async def connect(address: SocketAddress) -> socket.socket:
@@ -102,7 +102,7 @@ async def connect_to_any(addresses: Sequence[SocketAddress]) -> socket.socket:
     try:
         while untried or running:
             if untried:
-                running.add(cancel_before_close(create_task(connect(untried.pop(0)))))
+                running.add(cancel_before_close(future_of(connect(untried.pop(0)))))
             delay = ATTEMPT_DELAY if untried else None
             done, _ = await asyncio.wait(running, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
             for attempt in done:

@@ -88,7 +88,7 @@ class LoopClaim:
         loop.call_soon(self.holders.discard, this_turn)
         return has_remains
 
-    def keep_during(self, task: asyncio.Task[Any]) -> None:
+    def keep_during(self, task: asyncio.Future[Any]) -> None:
         """Keep the claim for a task's loop until the task has ended."""
         self.loop = task.get_loop()
         self.holders.add(task)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from typing import TypeVar
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import Executed, OrbitError, TimeoutError
 from orbit_lite.rpc.link.connection import Connection
 
@@ -59,7 +59,7 @@ async def with_signs(replies: AsyncIterator[R], connection: Connection, sign: R)
 
     while True:
         moved = connection.backlog.moved
-        receiving = create_task(receive())
+        receiving = future_of(receive())
         try:
             while not receiving.done():
                 await asyncio.wait([receiving], timeout=_SIGN)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import NODE, NODE_OR_NONE, Form, quoted
 from orbit_lite.errors import OrbitError, quote
@@ -98,7 +98,7 @@ class JoinHandler:
         self._consensus = consensus
         self._transport = transport
         self._busy: set[tuple[str, NodeId]] = set()  # by the caller's host
-        self._adding: set[asyncio.Task[None]] = set()
+        self._adding: set[asyncio.Future[None]] = set()
 
     async def join(self, claim: Claim, *, host: str = "") -> Verdict:
         """Advance a node's request to join as far as is possible now.
@@ -153,7 +153,7 @@ class JoinHandler:
         if claim.node_id != node_id:
             raise ChangeRefused(f"{claim.node_id} answers at {address}, not {node_id}: nothing was changed")
         self._check(claim)
-        adding = create_task(self._add(claim, learner=learner))
+        adding = future_of(self._add(claim, learner=learner))
         self._adding.add(adding)
         adding.add_done_callback(self._adding.discard)
         await asyncio.shield(adding)  # outlives its caller, so that no silent member is left behind

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
 from typing import Any
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import Executed, NetworkError, OrbitError, OverloadedError, from_description
 
 __all__ = ["DeduplicationWindow"]
@@ -40,13 +40,13 @@ class DeduplicationWindow:
         self._age = age
         self._clock = clock
         self._answers: OrderedDict[Hashable, tuple[float, str | None]] = OrderedDict()
-        self._running: dict[Hashable, asyncio.Task[None]] = {}
-        self._callers: Counter[asyncio.Task[None]] = Counter()  # of the running handlers that have any
+        self._running: dict[Hashable, asyncio.Future[None]] = {}
+        self._callers: Counter[asyncio.Future[None]] = Counter()  # of the running handlers that have any
         #: Messages that got the answer of an earlier one.
         self.duplicates = 0
 
     @property
-    def tasks(self) -> list[asyncio.Task[None]]:
+    def tasks(self) -> list[asyncio.Future[None]]:
         """The tasks that are handling a message at the moment."""
         return list(self._running.values())
 
@@ -79,7 +79,7 @@ class DeduplicationWindow:
         elif len(self._running) - len(self._callers) >= MAX_ABANDONED:
             raise OverloadedError(f"{MAX_ABANDONED} handlers of transaction messages have outlasted their callers")
         else:
-            task = self._running[key] = create_task(handle(), name="a transaction message")
+            task = self._running[key] = future_of(handle(), name="a transaction message")
             task.add_done_callback(partial(self._ended, key))
         self._callers[task] += 1
         try:
@@ -92,7 +92,7 @@ class DeduplicationWindow:
             raise NetworkError("the handler was cancelled", executed=Executed.MAYBE)
         task.result()
 
-    def _ended(self, key: Hashable, task: asyncio.Task[None]) -> None:
+    def _ended(self, key: Hashable, task: asyncio.Future[None]) -> None:
         del self._running[key]
         del self._callers[task]
         if not task.cancelled():

@@ -44,9 +44,9 @@ from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._actors.workflows.control.operations import expect_run, expire
 from orbit_lite._actors.workflows.control.starting import add_new_run, new_run
 from orbit_lite._runtime.futures import settle
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite._values.arguments import parse_arguments, render_json
 from orbit_lite._values.methods import Method
-from orbit_lite.background import create_task
 from orbit_lite.errors import CommitRefused, LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, Change, ChangeSet, Json, Life, Records
 from orbit_lite.model._rows import ActorPage, GetActors
@@ -281,7 +281,7 @@ class _Launch:
         Raises:
             OrbitError: it is unknown whether the run was saved.
         """
-        creation = create_task(self._writer.records._create(self._change), name="launch")  # noqa: SLF001
+        creation = future_of(self._writer.records._create(self._change), name="launch")  # noqa: SLF001
         creation.add_done_callback(self._report, context=Context())
         try:
             await call.wait_for(cast("asyncio.Future[None]", creation), SAVING)
@@ -303,7 +303,7 @@ class _Launch:
         self._writer.engine.batcher.long_queues.discard(self._ticket.queue)  # further launches need not wait for it
         settle([self._reported], None)
 
-    def _report(self, creation: asyncio.Task[int]) -> None:
+    def _report(self, creation: asyncio.Future[int]) -> None:
         if not creation.cancelled() and creation.exception() is None:
             answer = self._writer.engine.batcher.notify(TicketEvent.ENTER, self._ticket)
             answer.add_done_callback(partial(self._add_waiting_flag, creation.result()))

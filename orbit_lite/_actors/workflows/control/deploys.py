@@ -17,6 +17,7 @@ from orbit_lite._actors.queues.batcher import Invoke
 from orbit_lite._actors.runs.failure_flags import flagged_run_id, is_failure_flag
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LaterCall, NodeView, Records
 from orbit_lite.model.messages import WORKFLOW
@@ -85,7 +86,7 @@ class DeployWatch:
             (number, call) for number, call in parked.items() if number not in self._settled and is_failure_flag(call)
         ]
         for start in range(0, len(flags), _AT_ONCE):
-            await asyncio.gather(*(self._wake(*flag) for flag in flags[start : start + _AT_ONCE]))
+            await gather(*(self._wake(*flag) for flag in flags[start : start + _AT_ONCE]))
 
     async def _wake(self, number: int, flag: LaterCall) -> None:
         program = self._programs.get(flag.target.addressable_type)

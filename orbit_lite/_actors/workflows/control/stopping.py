@@ -27,6 +27,7 @@ from orbit_lite._actors.workflows.execution.execution import new_replay
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.messages import Stop
 from orbit_lite._actors.workflows.replay.proof import replayed
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
@@ -119,7 +120,7 @@ class Spreading:
 
         children = [row.child for row in rows if row.child is not None and row.number in ended]
         workers = [self._stop_each(run, children, stop.action, came) for _ in children[:_MAX_CALLS]]
-        return not any(await asyncio.gather(*workers, return_exceptions=True))
+        return not any(await gather(*workers, return_exceptions=True))
 
     async def _stop_each(self, run: RunRow, children: list[ChildRun], action: Action, came: int) -> None:
         """Stop child runs one by one, and wait each time until the stop has reached the child's descendants.

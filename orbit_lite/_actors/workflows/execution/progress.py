@@ -44,6 +44,7 @@ from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.stops import STOPPED
 from orbit_lite._runtime.futures import when_done
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model import ChangeSet
 from orbit_lite.model._limits import extent_of
@@ -197,7 +198,7 @@ class Progress:
                 activation.change(change.answers, change.repeated) if change.actor == activation.actor else change
                 for change in changes.changes
             ]
-            commit = asyncio.ensure_future(self._host.records.commit(replace(changes, changes=extended)))
+            commit = future_of(self._host.records.commit(replace(changes, changes=extended)))
         when_done(commit, self._restart_if_lost)
         return commit
 

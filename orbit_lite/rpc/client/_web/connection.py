@@ -12,7 +12,7 @@ from contextvars import Context
 from typing import Any, cast
 
 from orbit_lite._runtime.loop_hooks import cancel_before_close
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import ConnectError
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
@@ -43,7 +43,7 @@ class WebConnection(Connection):
         self._open_poster = open_poster
         self._idle: list[Poster] = []  # the last was used last
         self._busy: set[Poster] = set()
-        self._opening: set[asyncio.Task[Poster]] = set()
+        self._opening: set[asyncio.Future[Poster]] = set()
         self._unary: dict[int, Exchange] = {}  # the calls on the fast path, by the ids of their streams
         self._waiting = 0  # calls without a poster
         self._sweep: asyncio.TimerHandle | None = None
@@ -114,11 +114,11 @@ class WebConnection(Connection):
         """Open posters until each waiting call will get one, or the limit is reached."""
         wanted = 0 if self.has_left else min(self._waiting, MAX_POSTERS - len(self._busy))
         for _ in range(wanted - len(self._idle) - len(self._opening)):
-            task = create_task(self._open_poster(), name=f"dial {self.peer}", context=Context())
+            task = future_of(self._open_poster(), name=f"dial {self.peer}", context=Context())
             self._opening.add(cancel_before_close(task))
             task.add_done_callback(self._opened)
 
-    def _opened(self, task: asyncio.Task[Poster]) -> None:
+    def _opened(self, task: asyncio.Future[Poster]) -> None:
         self._opening.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is None and not task.cancelled():

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import InternalError, OrbitError, Status
 from orbit_lite.rpc.client.balance.course import Course
 from orbit_lite.rpc.client.call import ClientCall
@@ -74,7 +74,7 @@ class BackgroundCall(BalancedCall[Q, R]):
     Each attempt is a ClientCall.
     """
 
-    _task: asyncio.Task[None] | None = None
+    _task: asyncio.Future[None] | None = None
     _reply: R | None = None
     _cancelled: OrbitError | None = None
     _is_awaited = False  # whether the caller has got the outcome of `_task`
@@ -106,7 +106,7 @@ class BackgroundCall(BalancedCall[Q, R]):
     async def send_message(self, message: Q, *, end: bool = False) -> None:
         if self._cancelled is not None or self._task is not None:
             raise self._cancelled or InternalError("second message of a unary request", method=self.method.path)
-        self._task = create_task(self._run(message), name=self.method.path)
+        self._task = future_of(self._run(message), name=self.method.path)
 
     async def recv_initial_metadata(self) -> None:
         """Wait until the whole call has ended, and not only for the response's headers. Raises the call's error.

@@ -8,7 +8,7 @@ from itertools import count
 from time import monotonic
 from typing import Any, TypeVar
 
-from orbit_lite.background import create_task
+from orbit_lite._runtime.outcomes import future_of
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.rpc.client.balance.attempts import Hedges
 
@@ -28,12 +28,12 @@ async def hedge(hedges: Hedges, attempt: Callable[[int], Coroutine[Any, Any, T]]
         deadline: in monotonic seconds.
     """
     numbers, may_have_run = count(), False
-    running: set[asyncio.Task[T]] = set()
+    running: set[asyncio.Future[T]] = set()
     begins = hedges.begin(monotonic())
     try:
         while True:
             if begins:
-                running.add(create_task(attempt(next(numbers))))
+                running.add(future_of(attempt(next(numbers))))
             pause = hedges.next_at - monotonic() if hedges.next_at < deadline else None
             done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             if not done:

@@ -17,6 +17,7 @@ from typing import Any, Self
 from orbit_lite._runtime.cancel_scopes import shielded_from_anyio
 from orbit_lite._runtime.django import close_stale_connections, current_locale, in_locale
 from orbit_lite._runtime.futures import settle
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite.rpc.context import current_deadline, deadline_scope
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.failures import _log_late
@@ -209,7 +210,7 @@ class _Requests:
     def __next__(self) -> Any:
         with suppress(concurrent.futures.CancelledError):
             if not self._is_interrupted:
-                request = asyncio.run_coroutine_threadsafe(self._read(), self._loop).result()
+                request = run_from_thread(self._read(), self._loop).result()
                 if request is END:
                     raise StopIteration
                 return request
