@@ -14,6 +14,7 @@ import betterproto
 
 from orbit_lite._kinds import wrong_kind
 from orbit_lite.config import Duration
+from orbit_lite.errors import OrbitError
 
 __all__ = ["ServiceStub"]
 
@@ -76,8 +77,14 @@ class ServiceStub(betterproto.ServiceStub):
         send_all = getattr(stream, "send_all", None)
         if send_all is None:
             await betterproto.ServiceStub._send_messages(stream, messages)  # the method overridden here
-        else:
+            return
+        try:
             await send_all(messages)
+        except OrbitError as error:
+            if not hasattr(stream, "_sender_failed") or not stream.method.server_streaming:
+                raise
+            # A two-way call sends in a task that nobody awaits. If that raised, error trackers would report a crash.
+            stream._sender_failed(error)
 
     # The results are async generators. A caller that stops early must close them, which ends the call.
 

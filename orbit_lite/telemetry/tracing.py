@@ -12,6 +12,7 @@ import importlib
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar
 from types import SimpleNamespace
 from typing import Any, TypeAlias
 
@@ -26,6 +27,8 @@ _NOTHING: AbstractContextManager[Any] = nullcontext()
 
 #: The modules of opentelemetry-api and our tracer, once `start` was called.
 _api: Any = None
+#: The `Tracing` that has decided not to trace the current call.
+_declined: ContextVar[Tracing | None] = ContextVar("declined", default=None)
 
 
 def start() -> Any:
@@ -75,7 +78,16 @@ class Tracing:
 
         A call within a trace always gets a span. Any other call starts a new trace with the probability `ratio`.
         """
-        return bool(self._get_current()) or self._draw() < self.ratio
+        return bool(self._get_current()) or (self._draw() < self.ratio and _declined.get() is not self)
+
+    @contextlib.contextmanager
+    def _declining(self) -> Iterator[None]:
+        """Let `wants` start no trace in the block, which runs the attempts of a call that it has declined."""
+        token = _declined.set(self)
+        try:
+            yield
+        finally:
+            _declined.reset(token)
 
     def begins(self) -> bool:
         """Decide at random, with the probability `ratio`, whether an untraced call starts a trace."""

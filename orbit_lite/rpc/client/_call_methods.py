@@ -55,7 +55,9 @@ class CallMethods:
         method = method_of(name, cardinality, request_type, reply_type)
         if timeout is None and deadline is None and method.is_unary:
             timeout = self.target.request_timeout
-        return self._new_call(method, as_metadata(metadata), call_deadline(timeout, deadline))
+        call = self._new_call(method, as_metadata(metadata), call_deadline(timeout, deadline))
+        call._tracing = self.target.tracing
+        return call
 
     def _new_call(self, method: Method, metadata: Metadata, deadline: Deadline | None) -> ClientCall[Any, Any]:
         make: Callable[..., ClientCall[Any, Any]] = self.target.make_call or ClientCall

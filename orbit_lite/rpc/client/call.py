@@ -27,11 +27,14 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, InternalError, OrbitError
 from orbit_lite.rpc.client._calls.states import COMMITTED, RECEIVING, SENDING, SENT, TENTATIVE, UNSENT
 from orbit_lite.rpc.client._calls.stream import Caller, ClientStream
+from orbit_lite.rpc.client._calls.upload import send_before
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.endings import StreamReset
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.tracing import CallSpan, CallTracing
 from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.framing import Framed, frame_message, framer
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
@@ -115,6 +118,8 @@ class ClientCall(Generic[Q, R]):
     _replayer: asyncio.Task[None] | None = None
     _pause: asyncio.Timeout | None = None  # around the wait for the next stream
     _around: AsyncExitStack | None = None
+    _tracing: CallTracing | None = None  # set if this object, and not the code around it, makes the call's span
+    _span: CallSpan | None = None
 
     def __init__(
         self,
@@ -244,8 +249,41 @@ class ClientCall(Generic[Q, R]):
 
         Each message is written to the socket before the iterable is asked for the next. If `messages` is a list or a
         tuple, the messages are written in batches instead, which is faster.
+
+        At the call's deadline, a wait for an asynchronous iterable is cancelled, and a generator is closed. If a
+        separate task sends the requests of a two-way call, the task that reads the replies must cancel it instead.
         """
         self._watch_sender()
+        deadline = self.deadline
+        # The reader of a two-way call cancels its sending task. A second cancellation would cut the iterator's cleanup.
+        has_reader = self.method.server_streaming and self._sender is not self._owner
+        if deadline is None or has_reader or not isinstance(messages, AsyncIterable):
+            await self._send_each(messages)
+            await self.end()
+            return
+        try:
+            is_whole = await send_before(deadline, self._stream.caller.target.timers(), self._send_each, messages)
+        except Exception:
+            if deadline.is_over():  # the call's error counts more than an error of the iterator's cleanup
+                self._cut_requests()
+            raise
+        if is_whole:
+            await self.end()
+        else:
+            self._cut_requests()
+
+    def _cut_requests(self) -> None:
+        """Give up the stream of requests at the deadline. Raises the call's error, unless the server has answered.
+
+        The end of the requests is never sent, since the server would take them for complete.
+        """
+        self._commit()
+        self._request = SENT
+        self._direct = None
+        self._stream._expire()
+        self._stream.raise_if_failed()
+
+    async def _send_each(self, messages: AsyncIterable[Q] | Iterable[Q]) -> None:
         frame = self._framer
         is_made = is_ready_made(messages)
         async for message in messages if isinstance(messages, AsyncIterable) else each(messages):
@@ -259,7 +297,6 @@ class ClientCall(Generic[Q, R]):
                 await self._send_in_turn(framed)
             elif self._stream.link.connection.outbox.is_paused:
                 await self._stream.link.drain()
-        await self.end()
 
     async def end(self) -> None:
         """End the request: no message follows. Does nothing if it has ended."""
@@ -380,6 +417,8 @@ class ClientCall(Generic[Q, R]):
         """
         if self._request is not UNSENT and (self._kept or self._is_committed):
             error.executed = Executed.MAYBE
+        if self._span is not None:
+            self._span.refusal = error
         return self._stream.located(error)
 
     def _watch_sender(self) -> None:
@@ -395,9 +434,13 @@ class ClientCall(Generic[Q, R]):
 
     def _sender_done(self, task: asyncio.Task[object]) -> None:
         self._senders.discard(task)
-        if task.cancelled() or (error := task.exception()) is None:
-            return
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._sender_failed(error)
+
+    def _sender_failed(self, error: BaseException) -> None:
+        """Cancel the call because its requests cannot be sent. The task that reads the replies gets the error."""
         if self._is_running() and self._request is not SENT:
+            self._end_span(error)
             failure = Cancelled(f"sending the request failed: {type(error).__name__}", executed=Executed.MAYBE)
             failure.__cause__ = error
             self._end_with(failure)
@@ -531,6 +574,10 @@ class ClientCall(Generic[Q, R]):
         except TimeoutError:
             if not self._is_committed:  # otherwise `_end_with` has ended the pause
                 raise
+        except asyncio.CancelledError:
+            if asyncio.current_task() is self._owner:
+                self._end_span()
+            raise
         finally:
             self._pause = None
             if self._stream.failure is not None:
@@ -570,6 +617,8 @@ class ClientCall(Generic[Q, R]):
                 return
             deadline = attempts.attempt_deadline
             metadata = attempts.numbered(self._metadata if reenters else failed.metadata)
+            if self._span is not None:
+                metadata = self._span.begin_retry(channel.target.endpoint, metadata)
             self._resent = 0
             self._replace_stream(channel._caller_of(self.method, deadline), metadata, deadline)
             if reenters:
@@ -579,6 +628,8 @@ class ClientCall(Generic[Q, R]):
         cast("AttemptChannel", failed.caller)._record = attempts
         failed.report()
         failed.release()
+        if self._span is not None:
+            self._span.end_retry(failed.status)
         if reenters:
             try:
                 await self._exit_interceptors(failed.failure)
@@ -616,6 +667,7 @@ class ClientCall(Generic[Q, R]):
         """Cancel the call: tell the server, and let every later operation raise Cancelled."""
         self._ended_by = None
         if self._is_running():
+            self._end_span()
             self._end_with(Cancelled("the call was cancelled"))
         self._commit()
 
@@ -634,15 +686,42 @@ class ClientCall(Generic[Q, R]):
     async def __aenter__(self) -> ClientCall[Q, R]:
         self._owner = asyncio.current_task()
         target = self._stream.caller.target
-        if (target.interceptors or target.tracing is not None) and self._request is UNSENT:  # see `take_over`
-            await self._enter_interceptors()
+        if self._tracing is not None:
+            self._begin_span(target.endpoint)
+        if target.interceptors and self._request is UNSENT:  # see `take_over`
+            try:
+                await self._enter_interceptors()
+            except BaseException as error:
+                self._fail_span(error)
+                raise
         return self
 
+    def _begin_span(self, endpoint: Endpoint | None) -> None:
+        """Decide whether the call is traced. If it is, begin its span, and add the trace to its metadata."""
+        tracing = self._tracing
+        self._tracing = None
+        if tracing is not None and tracing.wants():
+            self._span = CallSpan(tracing, self.method, endpoint)
+            self.metadata = self._span.with_context(self._metadata)
+
+    def _end_span(self, raised: BaseException | None = None) -> None:
+        """End the call's span with the status that the call has now.
+
+        Args:
+            raised: the exception in the caller's code, if any.
+        """
+        if self._span is not None:
+            self._span.end(None if self._is_between_streams else self._stream.status, raised)
+            self._span = None
+
+    def _fail_span(self, error: BaseException) -> None:
+        """End the span of a call whose `async with` block has failed to begin."""
+        if self._span is not None:
+            self._span.end_after(error)
+            self._span = None
+
     async def _enter_interceptors(self) -> None:
-        target = self._stream.caller.target
-        interceptors = target.interceptors
-        if target.tracing is not None and not self.method.is_unary and target.tracing.wants():
-            interceptors = (target.tracing.stream(target.endpoint), *interceptors)
+        interceptors = self._stream.caller.target.interceptors
         if not interceptors:
             return
         original = self._metadata
@@ -688,6 +767,8 @@ class ClientCall(Generic[Q, R]):
         finally:
             stream = self._stream
             stream.report(error)
+            if self._span is not None:
+                self._end_span(error)
             if self._replayer is not None:
                 self._replayer.cancel()
             if not stream.is_open or self._is_between_streams:  # another task must not open a stream now

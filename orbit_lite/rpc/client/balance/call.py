@@ -56,20 +56,24 @@ class BalancedCall(ClientCall[Q, R]):
 
     async def __aenter__(self) -> ClientCall[Q, R]:
         course = self._course
+        self._begin_span(None)
         try:
             channel = await course.first_channel()
-        except OrbitError as error:
-            if self.method.client_streaming:
+        except BaseException as error:
+            self._fail_span(error)
+            if self.method.client_streaming or not isinstance(error, OrbitError):
                 raise
             self._end_with(error)  # sending the request raises it
             return self
+        if self._span is not None:
+            self._span.locate(channel.endpoint)
         self.deadline = course.attempt_deadline
         self._stream.caller = channel._caller_of(self.method, self.deadline)
         return await super().__aenter__()
 
 
 class BackgroundCall(BalancedCall[Q, R]):
-    """A unary call whose attempts run in a background task, so that they can be hedged or share one parent span.
+    """A unary call whose attempts run in a background task, so that they can be hedged.
 
     Each attempt is a ClientCall.
     """
@@ -86,6 +90,7 @@ class BackgroundCall(BalancedCall[Q, R]):
             deadline = course.attempt_deadline
             caller = channel._caller_of(method, deadline)
             call: ClientCall[Q, R] = ClientCall(caller, method, course.numbered(self._metadata), deadline)
+            call._tracing = channel.target.tracing
             try:
                 async with call:
                     await call.send_message(request, end=True)

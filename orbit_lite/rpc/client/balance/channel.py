@@ -27,7 +27,6 @@ from orbit_lite.rpc.method import CardinalityLike, method_of
 from orbit_lite.rpc.rpc_config import RetryConfig
 from orbit_lite.rpc.tls import FixedCredentials, TlsLike
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
-from orbit_lite.telemetry.tracing import moment
 
 __all__ = ["BalancedChannel"]
 
@@ -95,10 +94,11 @@ class BalancedChannel:
         timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)
         course = self._course(name, timeout, deadline, is_unary=method.is_unary)
-        has_span = course.plan.is_traced and moment() is not None
-        if method.is_unary and (course.plan.rules.hedging is not None or has_span):
+        if method.is_unary and course.plan.rules.hedging is not None:
             return BackgroundCall(self._no_endpoint, method, as_metadata(metadata), course)
-        return BalancedCall(self._no_endpoint, method, as_metadata(metadata), course)
+        call: BalancedCall[Q, R] = BalancedCall(self._no_endpoint, method, as_metadata(metadata), course)
+        call._tracing = self.pool.tracing
+        return call
 
     def unary_unary(
         self,
