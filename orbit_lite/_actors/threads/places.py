@@ -1,7 +1,10 @@
 """Decides which waiting job gets the next thread, so that workflow queues share the threads fairly.
 
 The queue with the fewest threads goes first, and within a queue the oldest job. Work outside of any queue counts as one
-more queue. Nested jobs go before all these, and the pool always grows for them, because a thread waits for each.
+more queue, in which the function with the fewest threads goes first. Among equals, the queue or function that has gone
+longest without a new thread goes first. Calls that a caller waits for keep the order in which they came.
+
+Nested jobs go before all these, and the pool always grows for them, because a thread waits for each.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from orbit_lite._actors.threads.job import Job
+from orbit_lite._actors.threads.job import Job, Lane
 
 #: With the threads that wait for actors or were given up, a lane grows to this many times its size.
 _GROWTH: Final = 8
@@ -35,6 +38,8 @@ class Places:
         self._lines: dict[str, OrderedDict[Job, int]] = {}
         #: By queue, a serial number for when it has last got a thread.
         self._served: dict[str, int] = {}
+        #: The same by kind.
+        self._served_kinds: dict[str, int] = {}
         #: The jobs that have a thread, and those of them that count against the lane's size.
         self.started: dict[Job, None] = {}
         self.holders: set[Job] = set()
@@ -82,13 +87,18 @@ class Places:
             job = next(iter(line))
             if self._has_place(job, is_new=job is new) and is_in_pace(job):
                 self.remove(job)
-                self._served[job.queue] = next(self._serials)
+                self._served[job.queue] = self._served_kinds[job.kind] = next(self._serials)
                 return job
         return None
 
-    def _rank(self, line: OrderedDict[Job, int]) -> tuple[int, int, int]:
+    def _rank(self, line: OrderedDict[Job, int]) -> tuple[int, ...]:
+        """Return the key by which the first job of a line competes for a thread. The lowest key wins."""
         job, serial = next(iter(line.items()))
-        return sum(other.queue == job.queue for other in self.holders), self._served.get(job.queue, 0), serial
+        kinds = [other.kind for other in self.holders if other.queue == job.queue]
+        of_queue = len(kinds), self._served.get(job.queue, 0)
+        if job.queue or job.lane is Lane.CALLER:
+            return *of_queue, serial
+        return *of_queue, kinds.count(job.kind), self._served_kinds.get(job.kind, 0), serial
 
     def _has_place(self, job: Job, *, is_new: bool) -> bool:
         has_room = len(self.holders) < self._size

@@ -7,6 +7,8 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
+from orbit_lite._actors.threads import Lane
+from orbit_lite._actors.threads.places import Places
 from orbit_lite._admin.data.runs import Runs
 from orbit_lite.actors import ActorConfig
 from orbit_lite.testing import MemoryNode
@@ -35,6 +37,7 @@ class Outside:
 
 
 ONE = Queue("one", concurrency=1)
+MAIL = Queue("mail", concurrency=40)
 
 
 @actor("Work")
@@ -67,8 +70,20 @@ class Work:
     async def webhook(self) -> None:
         await self.context.step("post", self.outside.hang)
 
-    @workflow(queue=Queue("mail", concurrency=40))
+    @workflow(queue=MAIL)
     async def mail(self) -> None:
+        await self.context.step("send", self.outside.hang)
+
+    @workflow
+    async def newsletter(self) -> None:
+        await self.context.step("send", self.outside.hang)
+
+    @workflow
+    async def receipt(self) -> None:
+        await self.context.step("send", self.outside.hang)
+
+    @workflow(queue=MAIL)
+    async def reminder(self) -> None:
         await self.context.step("send", self.outside.hang)
 
     @workflow
@@ -155,6 +170,44 @@ async def test_each_queue_has_a_thread_and_the_others_are_shared_evenly(node, ou
 
 
 @pytest.mark.real_loop
+async def order_of_starts(outside, monkeypatch, threads, **launches):
+    """Launch so many runs of each workflow in turn, and free one thread at a time. Return the runs as they begin."""
+    async with MemoryNode() as node:
+        node.register(Work, outside=outside)
+        pool = node.system._shared.threads
+        pool._lanes[Lane.STEP] = Places(threads)
+        for method, count in launches.items():
+            for number in range(count):
+                await node.launch(getattr(node.actor(Work, number), method))
+                await skip(monkeypatch, 0.1)
+        begun = dict(pool._started)
+        assert len(begun) == threads  # a burst gets all threads
+        while pool._started:
+            outside.gate.release()
+            await asyncio.wait([job.done for job in pool._started], return_when=asyncio.FIRST_COMPLETED)
+            await skip(monkeypatch, 0.1)
+            begun |= pool._started
+    return [(job.call.method, job.call.reference.key.value) for job in begun]
+
+
+@pytest.mark.parametrize("threads", [1, 4])
+async def test_without_a_queue_a_free_thread_goes_to_the_function_that_has_the_fewest(outside, monkeypatch, threads):
+    starts = await order_of_starts(outside, monkeypatch, threads, newsletter=10, receipt=3)
+    assert starts[threads] == ("receipt", 0)
+    assert [number for method, number in starts if method == "newsletter"] == [*range(10)]
+    assert [number for method, number in starts if method == "receipt"] == [*range(3)]
+
+
+async def test_two_functions_take_turns_at_a_single_thread(outside, monkeypatch):
+    starts = await order_of_starts(outside, monkeypatch, 1, newsletter=3, receipt=3)
+    assert [method for method, _ in starts] == ["newsletter", "receipt"] * 3
+
+
+async def test_a_queue_keeps_its_order_among_functions(outside, monkeypatch):
+    starts = await order_of_starts(outside, monkeypatch, 2, mail=5, reminder=2)
+    assert [method for method, _ in starts] == ["mail"] * 5 + ["reminder"] * 2
+
+
 async def test_operators_see_that_a_step_waits_for_a_thread(outside):
     node = OrbitNode(port=0, actor_system=ActorConfig(blocking_threads=1))
     node.register(Work, outside=outside)
