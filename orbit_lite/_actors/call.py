@@ -15,6 +15,7 @@ from binascii import crc32
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
+from types import CodeType
 from typing import Any, Final
 
 from orbit_lite._actors.call_ids import call_ids
@@ -40,6 +41,9 @@ __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call
 
 #: The call whose method or hook runs now, also in the tasks that it started.
 current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar("orbit_lite.actor_call", default=None)
+#: The code that runs a workflow's step, with the step's call in a local variable. It adds itself once it is loaded, so
+#: that `stalls.culprit` knows its frames without loading the workflow engine.
+step_runners: Final[set[CodeType]] = set()
 
 
 class Stage(enum.Enum):

@@ -6,16 +6,19 @@ from contextlib import suppress
 from types import CodeType, FrameType
 from typing import NamedTuple, TypeVar
 
-from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.call import ActorCall, current_call, step_runners
 from orbit_lite._actors.calls.at_once import AtOnce
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.lifecycle import Lifecycle
 from orbit_lite._actors.calls.serving import run_turn
 from orbit_lite._runtime.internals import context_of_callback, run_handle
+from orbit_lite._runtime.wakeup import Wakeup
 
 _T = TypeVar("_T")
 
 _HOOKS = tuple(runner.__code__ for runner in Lifecycle.HOOK_RUNNERS)
+#: It lets a task go on inside another callback. The frames beyond it belong to that callback, which is not to blame.
+_RESUME = Wakeup.fire.__code__
 
 
 class Culprit(NamedTuple):
@@ -39,7 +42,7 @@ def culprit_of(frame: FrameType | None, base: CodeType | None) -> Culprit | None
     """
     frames: list[FrameType] = []
     while frame is not None:
-        if (call := _call_of(frame)) is not None or frame.f_code is base:
+        if (call := _call_of(frame)) is not None or frame.f_code is base or frame.f_code is _RESUME:
             return Culprit(call, frames[::-1]) if frames else None
         frames.append(frame)
         frame = frame.f_back
@@ -53,11 +56,15 @@ def _call_of(frame: FrameType) -> ActorCall | None:
     """
     code = frame.f_code
     call: ActorCall | None = None
-    if code is run_turn.__code__ or code in _HOOKS:
+    if code is run_turn.__code__ or code in _HOOKS or code in step_runners:
         call = _first(frame, ActorCall, code.co_argcount if code in _HOOKS else 0)  # a hook makes its own call
     elif code is run_handle.__code__:  # a task that a method has started; uvloop has no such frame
         with suppress(KeyError, AttributeError):
             call = context_of_callback(frame).get(current_call)
+    elif code is _RESUME:
+        wakeup = _first(frame, Wakeup)
+        context = None if wakeup is None else wakeup._context  # noqa: SLF001
+        call = None if context is None else context.get(current_call)
     elif code is AtOnce.run.__code__ and (cell := _first(frame, Cell)) is not None:
         call = ActorCall(cell.shared.caller, cell.reference, _first(frame, str) or "")
     return call if call is not None and call.method else None  # all calls of `AtOnce` share one without a name

@@ -10,11 +10,12 @@ import time
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
 from orbit_lite._admin.doctor.checks import Verdict, examine
 from orbit_lite._admin.stalls import watchdog
 from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.services import DiagnosisClient
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -57,6 +58,26 @@ class Slow:
                 re.fullmatch("(a+)+b", "a" * length)
 
 
+jobs = Jobs("shop")
+
+
+@jobs.job
+async def resize(waits: bool) -> None:
+    if waits:
+        await asyncio.sleep(0.01)
+    block()
+
+
+@jobs.job
+async def resize_in_a_task(url: str) -> None:
+    async def work():
+        async with OrbitClient(url) as client:
+            await DiagnosisClient(client._nodes.pool.channel(url)).events()
+            block()  # inside the callback that has received the answer
+
+    await asyncio.gather(work())
+
+
 class Naming(logging.Handler):
     def __init__(self):
         super().__init__()
@@ -87,6 +108,20 @@ async def test_the_log_has_type_method_and_stack(lines, key, method, culprit):
         await client.actor("Slow", key).invoke(method, *[True] * (method == "at_once"))
     stack = rf"test_watchdog.py:\d+ {culprit} > test_watchdog.py:\d+ block > threading.py"
     assert re.match(rf"Slow.{culprit} \(Slow:{key}\) blocks the event loop of one: {stack}", lines[0])
+
+
+@pytest.mark.parametrize("waits", [False, True])
+async def test_a_job_is_named_also_if_it_goes_on_inside_the_callback_of_a_commit(lines, waits):
+    async with OrbitNode(port=0, actors=[jobs]):
+        await resize.run(waits)
+    assert lines[0].startswith("shop.resize.")
+
+
+@needs.asyncio_loop
+async def test_a_job_is_named_if_its_task_goes_on_inside_the_callback_of_a_socket(lines):
+    async with OrbitNode(port=0, actors=[jobs]) as node:
+        await resize_in_a_task.run(node.url)
+    assert lines[0].startswith("shop.resize_in_a_task.")
 
 
 async def test_doctor_timeline_and_metrics_name_the_method_of_a_task(lines, pytestconfig):

@@ -24,7 +24,7 @@ from functools import partial
 from typing import Final
 
 from orbit_lite._actors.backlog.waits import current_waits
-from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.call import ActorCall, current_call, step_runners
 from orbit_lite._actors.calls.outages import is_answer
 from orbit_lite._actors.runs.failures import Failure, class_path
 from orbit_lite._actors.runs.links import MadeCall
@@ -140,6 +140,7 @@ class StepAttempt(ABC):
         request = self.request
         run = self._ledger.run
         self._enter()
+        call = self._call  # a local variable, for `step_runners`
         try:
             if self._progress.starts.unconfirmed and not await self._wait_for_children():
                 return
@@ -159,7 +160,7 @@ class StepAttempt(ABC):
                 await self._after_commit()
         finally:
             self.waits.close()
-            self._call.end()
+            call.end()
             if current_step.get() is self._jobs:
                 current_step.set(None)  # the time limit refers to this task, so its context would close a cycle
 
@@ -525,3 +526,6 @@ class StepAttempt(ABC):
         self._host.rows.save_step(run, row, self.request.row)
         self._row = row
         return row
+
+
+step_runners.add(StepAttempt.run.__code__)
