@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import aclosing
@@ -24,12 +23,13 @@ from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.subscription import Attempt as SubscriptionAttempt
 from orbit_lite._actors.transactions.running import run_nested, run_transaction
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
+from orbit_lite._client import surroundings
 from orbit_lite._client.homes import Way
-from orbit_lite._client.nodes import Failover, Nodes
+from orbit_lite._client.nodes import Failover, Nodes, note_reached
 from orbit_lite._client.sessions import Session, Sessions
 from orbit_lite._client.sharded_peer import ShardedPeer
 from orbit_lite._client.transactions import ClientRun, CoordinatingNode, Coordinators
-from orbit_lite._text import endpoints_in, path_of, trim
+from orbit_lite._text import path_of, trim
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.config import Duration, seconds_of
@@ -42,7 +42,6 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
-from orbit_lite.security.bookmarks import local_node
 from orbit_lite.services._queries import ask_node
 from orbit_lite.services._subscribing import subscribe_at
 from orbit_lite.services.actors._probes import Probes
@@ -62,20 +61,6 @@ _Result = TypeVar("_Result")
 #: Idle seconds before a node is pinged, and the ping's timeout. This detects a frozen node before a call times out, so
 #: another node can take the call.
 _SILENCE, _ANSWER = 10.0, 5.0
-_DEFAULT = "http://localhost:50051"
-
-
-def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
-    """Return the default cluster file and node URLs, from the environment or this machine, as the CLI finds them."""
-    from orbit_lite.security.clusters import nearby  # noqa: PLC0415
-
-    url, file = (trim(os.environ.get(name, "")) for name in ("ORBIT_ENDPOINT", "ORBIT_CLUSTER_FILE"))
-    urls = endpoints_in(url)
-    if file:
-        return Path(file), urls or None
-    if len(urls) > 1:
-        return nearby(urls[0])[0], urls
-    return nearby(urls[0] if urls else local_node(_DEFAULT))
 
 
 def _entrances(
@@ -136,6 +121,10 @@ class OrbitClient(ActorAccess):
     #: Sent with every call of a client without a token.
     _metadata: Mapping[str, str] | None = None
 
+    def _reached_nodes(self) -> set[str]:
+        """Return the set of the URLs for whose restart calls wait. The client adds each node that it reaches."""
+        return set()
+
     def __init__(
         self,
         server_urls: TargetLike | None = None,
@@ -157,8 +146,13 @@ class OrbitClient(ActorAccess):
         proxy: str | bool | None = None,
     ) -> None:
         file, credentials = None, None
-        if server_urls is None and cluster_file is None and ssl is None and token is None:
-            cluster_file, server_urls = _surroundings()
+        reached = self._reached_nodes()
+        advice = surroundings.Advice()
+        if server_urls is None and cluster_file is None:
+            if ssl is None and token is None:
+                cluster_file, server_urls, advice = surroundings.find_cluster(reached)
+            else:
+                advice = surroundings.WITHOUT_SEARCH
         if cluster_file is not None:
             from orbit_lite.security.clusters import credentials_of  # noqa: PLC0415
 
@@ -170,7 +164,7 @@ class OrbitClient(ActorAccess):
                 raise ConfigurationError(f"cluster_file: must be {error}") from error
             file, credentials = credentials_of(cluster_file)
         if server_urls is None:
-            server_urls = (_DEFAULT,) if file is None else file.endpoints
+            server_urls = (surroundings.DEFAULT,) if file is None else file.endpoints
         if not server_urls:
             raise ConfigurationError("server_urls is empty: name at least one node")
         self.namespace = namespace
@@ -202,13 +196,13 @@ class OrbitClient(ActorAccess):
             pool.credentials = shown  # shared, since loading certificates takes longer than many calls
             return pool
 
-        reached: set[str] = set()
-
         def make_nodes() -> tuple[Nodes, Probes]:
             pool = make_pool()
             probes = Probes(pool)
             peer = partial(ShardedPeer, pool=pool, probes=probes, wrap_arguments=wrap_arguments)
-            return Nodes(_entrances(target, pool, service_config), pool, peer, connection_timeout, reached), probes
+            nodes = Nodes(_entrances(target, pool, service_config), pool, peer, connection_timeout, reached)
+            nodes.advice = advice
+            return nodes, probes
 
         renew: Callable[[], None] = lambda: None  # noqa: E731
         if cluster_file is not None and credentials is not None:
@@ -376,7 +370,7 @@ class OrbitClient(ActorAccess):
                 async with aclosing(session.relays.relay(topic, source, Inbox())) as attempt:
                     async for updates in attempt:
                         has_begun = True
-                        nodes._reached.add(nodes.name)
+                        note_reached(nodes._reached, nodes.name)
                         yield updates
                 return
             except OrbitError as error:

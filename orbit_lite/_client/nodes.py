@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._client.homes import KnownHomes, Way
 from orbit_lite._client.sharded_peer import ShardedPeer
+from orbit_lite._client.surroundings import Advice
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters import ConnectionInfoResponseConverter
@@ -70,6 +71,16 @@ _ANSWER: Final = 0.5
 #: Seconds after which a silent node is left to the connection's keep-alive.
 _LONGEST: Final = 15.0
 
+#: The URLs of the nodes that any client of this process has reached, as its only configured node. A forked child keeps
+#: them, as it keeps what each client has reached. The set needs no lock, which a child could inherit while it is held.
+REACHED_BY_PROCESS: Final[set[str]] = set()
+
+
+def note_reached(reached: set[str], url: str) -> None:
+    """Record that a client has reached a node, in the client's own set `reached` and for the whole process."""
+    reached.add(url)
+    REACHED_BY_PROCESS.add(url)
+
 
 class Nodes:
     """Keeps the nodes that a client knows in one event loop, and chooses one of them for each call.
@@ -82,6 +93,9 @@ class Nodes:
         reached: records whether the client has ever connected to its only configured node: that node's URL is added at
             the first connection. All event loops of a client share this set.
     """
+
+    #: What the client adds to the errors of its only configured node.
+    advice = Advice()
 
     def __init__(
         self,
@@ -109,7 +123,7 @@ class Nodes:
         if isinstance(entrances, str):
             channel = pool.channel(entrances, retry=False)
             self.only, self.name = Way(channel.endpoint, self._peer(channel)), channel.endpoint.url
-            pool.hold(channel.endpoint).on_connected = partial(self._reached.add, self.name)
+            pool.hold(channel.endpoint).on_connected = partial(note_reached, self._reached, self.name)
         else:
             self._group, self.name = entrances, entrances.name
             self.config = entrances.config
@@ -428,7 +442,7 @@ class Failover:
         """
         is_unsent = isinstance(error, DeadlineExceeded) and error.executed is Executed.NO
         if self._retried is not None and is_unsent and monotonic() >= self.retries.deadline:
-            raise self.retries.final(self._retried) from None
+            raise self._final(self._retried) from None
         self._learn(way, error)
         following = None
         if self.retries.allow(error, monotonic()) and not self._is_wrong_address(way, error):
@@ -436,11 +450,16 @@ class Failover:
             with suppress(ConnectError):
                 following = await self._choose(error)
         if following is None or monotonic() >= self.retries.deadline:  # a pause may last longer than planned
-            raise self.retries.final(error)
+            raise self._final(error)
         _log.info("the call is retried after an error: %s", error, extra={"code": error.orb_code})
         self._sent = monotonic()
         self._retried = error
         return following
+
+    def _final(self, error: OrbitError) -> OrbitError:
+        """Return the error to raise when the retries end."""
+        error = self.retries.final(error)
+        return self._nodes.advice.added_to(error) if error.peer == self._nodes.name else error
 
     async def _choose(self, error: OrbitError) -> Way[ShardedPeer] | None:
         if (way := await self._next()) not in self._tried:
@@ -480,7 +499,7 @@ class Failover:
         A node that was reached before is probably restarting, so calls wait for it.
         """
         is_refused = isinstance(error, ConnectError) and not isinstance(error, BreakerOpen)
-        return is_refused and way is self._nodes.only and not self._nodes._reached
+        return is_refused and way is self._nodes.only and self._nodes.name not in self._nodes._reached
 
 
 def _within_scope(deadline: float) -> float:

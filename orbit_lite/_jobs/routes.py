@@ -19,6 +19,8 @@ from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.workers import own_node
 from orbit_lite._client.blocking import BlockingClient
+from orbit_lite._client.client import OrbitClient
+from orbit_lite._client.nodes import REACHED_BY_PROCESS
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._jobs.worker_client import client_of
 from orbit_lite._runtime.blocking import refuse_coroutines
@@ -59,6 +61,17 @@ def refuse_blocking() -> None:
     )
 
 
+class _Launcher(OrbitClient):
+    """A group's own client. It waits for the restart of a node that any client of the process has reached."""
+
+    def _reached_nodes(self) -> set[str]:
+        return REACHED_BY_PROCESS
+
+
+class _BlockingLauncher(BlockingClient):
+    _client_class = _Launcher
+
+
 class Router:
     """Chooses the node or client through which the jobs of one group are launched.
 
@@ -67,7 +80,7 @@ class Router:
 
     @cached_property
     def _client(self) -> BlockingClient:
-        return BlockingClient()
+        return _BlockingLauncher()
 
     def route_to(self, actor_type: str) -> Route:
         """Return the node or client through which the current code reaches the actors of a type."""
