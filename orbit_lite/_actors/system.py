@@ -524,6 +524,11 @@ class ActorSystem(Dispatcher):
         """Stop at once: cut off running calls, deactivate all actors, and wait for every task."""
         await self.drain(0.0)
 
+    def _refuse_calls(self, reason: str) -> None:
+        """Make each further call through this node fail at once with this message. Call this once it has stopped."""
+        self._home = self._home or HomeLoop(lambda: None)
+        self._home.close(reason)
+
     # ------------------------------------------------------------ inspection
 
     @property

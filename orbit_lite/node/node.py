@@ -66,7 +66,7 @@ from orbit_lite.node.settings._known_folders import check_folder, remember_folde
 from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.naming import identified, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
+from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed, StoreLocked
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.rpc.server._binding import listen
@@ -98,6 +98,8 @@ _ActorClass = TypeVar("_ActorClass", bound=type | ActorGroup)
 _STRANDED_DRAIN = 3.0
 _KEY_ALPHABET = string.ascii_letters + string.digits
 _KEY_LENGTH = 16  # as Orbit-RS generates them
+_ONLY_ONCE = "a node starts only once; make a new one"
+_IN_LIFESPAN = "A web application must make its node in its lifespan, not at module level, and have a single worker"
 
 
 class OrbitNode(LocalNode, ActorAccess):
@@ -177,7 +179,10 @@ class OrbitNode(LocalNode, ActorAccess):
             system=ActorSystem if supervisor is None else supervisor.system,
             is_cut_off=lambda: self._wiring.is_cut_off(),  # noqa: PLW0108  (it does not exist yet)
         )
-        raft = NodeConsensus(self, self.certificates.record, machines) if config.raft else None
+        try:
+            raft = NodeConsensus(self, self.certificates.record, machines) if config.raft else None
+        except StoreLocked as error:
+            raise StoreLocked(f"{error.message}. {_IN_LIFESPAN}") from None
         try:
             wiring = self._wiring = Wiring(self, host, raft)
         except BaseException:
@@ -427,9 +432,7 @@ class OrbitNode(LocalNode, ActorAccess):
             ConfigurationError: an actor module cannot be loaded.
         """
         if self.state is not NodeState.NEW:
-            raise ConfigurationError(
-                f"node {self.node_id} is {self.state.value}: a node starts only once; make a new one"
-            )
+            raise ConfigurationError(f"node {self.node_id} is {self.state.value}: {_ONLY_ONCE}")
         self._one_start.take()
         self.state = NodeState.STARTING
         if (folder := self.config.data_dir) is not None and self.config.raft:
@@ -545,6 +548,7 @@ class OrbitNode(LocalNode, ActorAccess):
             self._draining.cancel()
             await asyncio.gather(self._draining, return_exceptions=True)
         await self._parts.close()
+        self.actors._refuse_calls(f"node {self.node_id} has stopped, and {_ONLY_ONCE}")
         self._stop_requested.set()
         if was_active:
             _log.info("node %s stopped", self.node_id, extra={"node": str(self.node_id)})
@@ -558,6 +562,9 @@ class OrbitNode(LocalNode, ActorAccess):
     async def __aenter__(self) -> Self:
         if self.state is NodeState.NEW:
             await self.start()
+        elif self.state is NodeState.STOPPED:  # no error, since programs of earlier releases enter a stopped node
+            problem = "node %s has stopped, and `async with` does not restart it: %s"
+            _log.warning(problem, self.node_id, _ONLY_ONCE, extra={"node": str(self.node_id)})
         return self
 
     async def __aexit__(
@@ -584,7 +591,8 @@ class OrbitNode(LocalNode, ActorAccess):
             StoreFailed: the disk had failed, and works again. Start a new node.
         """
         self._is_embedded = False
-        await self.__aenter__()
+        if self.state is NodeState.NEW:
+            await self.start()
         try:
             apply = None if reload is None else lambda: self.apply(reload())
             with Signals(self.node_id, drain=self.drain, stop=self.request_stop, reload=apply):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -99,3 +100,42 @@ async def test_a_client_waits_through_the_restart_of_a_node_that_it_has_reached(
         assert not waiting.done()
         async with OrbitNode(**settings):
             assert await waiting == [1] * 4
+
+
+@actor("Tally")
+class Tally:
+    @dataclass
+    class State:
+        count: int = 0
+
+    state: State
+
+    async def count(self) -> int:
+        return self.state.count
+
+
+@pytest.mark.parametrize("loop", ["the same", "another"])
+@pytest.mark.parametrize("has_folder", [False, True])
+async def test_a_stopped_node_says_that_it_starts_only_once(tmp_path, caplog, has_folder, loop):
+    node = OrbitNode(port=0, actors=[Ticker, Tally], data_dir=tmp_path if has_folder else None)
+    tally = node.actor(Tally, "a")
+
+    async def first_life():
+        async with node:
+            assert await tally.count() == 0
+
+    await (first_life() if loop == "the same" else asyncio.to_thread(asyncio.run, first_life()))
+    assert "only once" not in caplog.text
+    async with node:
+        [warning] = [record for record in caplog.records if "a node starts only once" in record.getMessage()]
+        assert warning.levelname == "WARNING"
+        for call in (
+            tally.count,
+            lambda: node.transact(tally.count),
+            lambda: node.outcome("order 7"),
+            lambda: node.find(Tally),
+            lambda: anext(node.actor(Ticker, "a").tick()),
+            lambda: node.watch(tally.count).__aenter__(),
+        ):
+            with pytest.raises(DrainingError, match="has stopped, and a node starts only once"):
+                await call()

@@ -14,7 +14,7 @@ from orbit_lite._actors.call import current_call
 from orbit_lite._actors.threads import current_job
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import reset_after_fork
-from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
+from orbit_lite.errors import ConfigurationError, ConnectionLost, DrainingError, Executed, OrbitError, TimeoutError
 
 _Result = TypeVar("_Result")
 
@@ -34,6 +34,7 @@ class HomeLoop:
         self._loop = asyncio.get_running_loop()
         #: The same loop; None in a forked child, whose copy of it only claims to run.
         self._own: asyncio.AbstractEventLoop | None = self._loop
+        self._why_closed = ""
         reset_after_fork[self] = HomeLoop._leave_to_parent
 
     def _leave_to_parent(self) -> None:
@@ -44,12 +45,20 @@ class HomeLoop:
         """Whether the loop belongs to this process. It is False in a forked child."""
         return self._own is not None
 
+    def close(self, reason: str) -> None:
+        """Refuse all further calls with this message, from any event loop, because the node has stopped."""
+        self._why_closed = reason
+
     def is_elsewhere(self) -> bool:
-        """Return whether the calling code runs in an event loop other than the node's."""
+        """Return whether the calling code runs in an event loop other than the node's. A stopped node has none."""
+        if self._why_closed:
+            return True
         return getattr(self._own, THREAD_ID, None) != get_ident() and asyncio.get_running_loop() is not self._loop
 
-    def refusal(self, reason: str) -> ConfigurationError:
+    def refusal(self, reason: str) -> OrbitError:
         """Build the error for a call that was made in another event loop, and cannot be passed to the node's loop."""
+        if self._why_closed:
+            return DrainingError(self._why_closed)
         return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", executed=Executed.NO)
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
@@ -70,6 +79,8 @@ class HomeLoop:
             begin = partial(job.serve, begin)
         elif not self._own.is_running():  # a job's loop comes back, although one in virtual time stops between events
             raise self.refusal("the event loop that started the node does not run now")
+        if self._why_closed:
+            raise DrainingError(self._why_closed)
         turn = threading.Lock()  # the work begins only if the home loop takes this lock before the caller does
 
         async def work() -> _Result:

@@ -245,7 +245,7 @@ async def test_rafts_connections_have_the_settings_of_the_transport(tmp_path: Pa
 async def test_a_second_process_is_kept_out_of_the_store(tmp_path: Path) -> None:
     config = NodeConfig(node_id=NodeId("n"), bind="127.0.0.1", port=0, data_dir=tmp_path, new_cluster=True)
     first = OrbitNode(config)
-    with pytest.raises(OrbitError, match="open in another process"):
+    with pytest.raises(OrbitError, match=r"open in another process.*in its lifespan"):
         OrbitNode(config)
     await first.stop()
     await OrbitNode(config).stop()
