@@ -51,6 +51,7 @@ from orbit_lite._actors.workflows.own_code import refuse_in_workflow
 from orbit_lite._actors.workflows.step_waits import SYSTEM_METHODS
 from orbit_lite._actors.workflows.stops import waits_for
 from orbit_lite._compat import old_calls
+from orbit_lite._runtime.outcomes import gather
 from orbit_lite.background import Tasks, create_task
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import LeaseExpired
@@ -642,7 +643,7 @@ def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callab
 
 async def _check_records(cells: Sequence[Cell]) -> None:
     for start in range(0, len(cells), HOOKS_AT_ONCE):
-        await asyncio.gather(*(cell.lifecycle.check_record() for cell in cells[start : start + HOOKS_AT_ONCE]))
+        await gather(*(cell.lifecycle.check_record() for cell in cells[start : start + HOOKS_AT_ONCE]))
 
 
 def _is_elsewhere(cell: Cell) -> bool:

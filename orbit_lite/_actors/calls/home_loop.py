@@ -14,6 +14,7 @@ from orbit_lite._actors.call import current_call
 from orbit_lite._actors.threads import current_job
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import reset_after_fork
+from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite.errors import ConfigurationError, ConnectionLost, DrainingError, Executed, OrbitError, TimeoutError
 
 _Result = TypeVar("_Result")
@@ -88,7 +89,7 @@ class HomeLoop:
                 raise asyncio.CancelledError
             return await begin()
 
-        answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), self._own))
+        answer = asyncio.wrap_future(run_from_thread(work(), self._own))
         try:
             await asyncio.wait([answer], timeout=timeout)
             if turn.acquire(blocking=False):
