@@ -72,6 +72,7 @@ class Peers:
         self._was_member = self.core.is_member(self._node_id)
         self._answers: Sequence[Introduction] = ()  # from the last round of `ask_around`
         self._is_removal_logged = False
+        self._logged_waits: set[tuple[str, NodeId]] = set()  # a kind, and a member that its first command waits for
         #: By kind, the member whose answer `check_kind` waits for, or has last waited for.
         self.surveyed: dict[str, NodeId] = {}
 
@@ -305,20 +306,30 @@ class Peers:
             self.surveyed[kind] = node_id
             try:
                 said = await self._asking.ask_who(node_id)
+                check_peer(said, self.cluster_id, node_id, None)  # its name may lead to another node for a while
             except OrbitError as error:
                 if kind in frozenset(LiteKind):  # members of every version have the built-in kinds
                     continue
                 if needs_all or (before := self._asking.heard_from(node_id)) is None:
-                    return ProposalDropped(
+                    problem = ProposalDropped(
                         f"{node_id} does not answer, so nobody knows whether it has state machine {kind!r}; start it, "
                         f"or remove it from the cluster: {error.message}"
                     )
+                    if not needs_all:
+                        self._log_wait(kind, node_id, problem)
+                    return problem
                 said = before
             if kind not in said.kinds:
                 return MachineMissing(
                     f"{node_id} has no state machine {kind!r}: upgrade it to a program that has it, then try again"
                 )
         return None
+
+    def _log_wait(self, kind: str, node_id: NodeId, problem: OrbitError) -> None:
+        """Log once that a first command waits for a member, since the caller's deadline may come before the error."""
+        if (kind, node_id) not in self._logged_waits:
+            self._logged_waits.add((kind, node_id))
+            _log.warning("the first command of state machine %r waits: %s", kind, problem.message)
 
     async def lacks(self, node_id: NodeId) -> str:
         """Ask a member whether it has the whole replicated state, and return the reason if it does not.

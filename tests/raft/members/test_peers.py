@@ -150,6 +150,22 @@ def test_a_member_that_is_down_counts_with_the_machines_that_it_had() -> None:
     run(scenario())
 
 
+@pytest.mark.parametrize("at_its_address", [(str(OTHER), ""), (str(STRANGER), "any")], ids=["nobody", "another node"])
+def test_a_first_command_that_waits_for_a_member_names_it_in_one_warning(at_its_address, caplog) -> None:
+    async def scenario() -> None:
+        transport = Asking()
+        transport.answers[OTHER] = Introduction("default", *at_its_address, kinds=frozenset({"ledger"}))
+        node = await started(transport)
+        for _ in range(3):
+            with pytest.raises(ProposalDropped, match="does not answer"):
+                await node.peers.check_kind("ledger")
+        await node.stop()
+
+    run(scenario())
+    [warning] = [record for record in caplog.records if record.levelname == "WARNING"]
+    assert f"the first command of state machine 'ledger' waits: {OTHER} does not answer" in warning.getMessage()
+
+
 def test_a_machine_can_be_used_once_every_member_has_it() -> None:
     async def scenario() -> None:
         earlier = Introduction("default", str(OTHER), "theirs")
