@@ -1,0 +1,99 @@
+"""While names point to old addresses, a write waits. Once they are right, it succeeds, and nobody has to restart."""
+
+import asyncio
+import socket
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
+from orbit_lite.storage import SqliteLogStore
+from tests.raft.test_consensus import Ledger
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+
+HOSTS = {"a.test": "127.0.0.2", "b.test": "127.0.0.3", "c.test": "127.0.0.4"}
+MOVED = {"a.test": "127.0.0.3", "b.test": "127.0.0.4", "c.test": "127.0.0.2"}
+QUICK = RaftConfig(heartbeat_interval=0.05, election_timeout_min=0.3, election_timeout_max=0.6)
+
+
+class Names(dict):
+    """The answers of the name server, and the names that it was asked for."""
+
+    def __init__(self, monkeypatch):
+        super().__init__(HOSTS)
+        self.asked = []
+        look_up = socket.getaddrinfo
+
+        def getaddrinfo(host, *arguments, **options):
+            address = self.get(host, host)
+            self.asked.append(host)
+            return look_up(address, *arguments, **options)
+
+        monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+        monkeypatch.setenv("no_proxy", "*")
+
+
+@pytest.fixture
+def names(monkeypatch):
+    return Names(monkeypatch)
+
+
+@pytest.fixture
+def member(tmp_path, reserve_port):
+    port = reserve_port()
+    addresses = {NodeId(name): f"{name}:{port}" for name in HOSTS}
+
+    @asynccontextmanager
+    async def run(name, host, *, disk="ours", founders=addresses, **options):
+        with SqliteLogStore.open(tmp_path / f"{disk}-{name}.raft") as store:
+            node = RaftConsensus(
+                NodeId(name), list(founders), QUICK, store=store, machines={"data": Ledger()}, **options
+            )
+            async with GrpcRaftTransport(node.node_id, {one: addresses[one] for one in founders}) as transport, node:
+                await node.start(transport)
+                async with await start_raft_server(node, f"{host}:{port}"):
+                    yield node
+
+    return run
+
+
+async def until(condition):
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+def refusals(caplog):
+    return caplog.text.count("does not count in consensus")
+
+
+async def test_members_that_restart_at_each_others_addresses_find_each_other(names, member, caplog):
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(member(*place)) for place in HOSTS.items()]
+        await nodes[0].propose("data", b"before")
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(member(*place)) for place in MOVED.items()]
+        writes = asyncio.gather(*(node.propose("data", b"meanwhile", timeout=20) for node in nodes))
+        await until(lambda: refusals(caplog) >= 6)
+        names.update(MOVED)
+        assert sorted(await writes) == [b"2", b"3", b"4"]
+
+
+@pytest.mark.parametrize("stranger", ["of another cluster", "of a cluster of the same name", "another member"])
+async def test_a_member_whose_old_address_a_stranger_has_taken_is_found(names, member, caplog, stranger):
+    async with AsyncExitStack() as stack:
+        a = await stack.enter_async_context(member("a.test", HOSTS["a.test"]))
+        async with member("b.test", HOSTS["b.test"]), member("c.test", HOSTS["c.test"]):
+            await a.propose("data", b"before")
+        name = "c.test" if stranger == "another member" else "b.test"
+        cluster_id = "another" if stranger == "of another cluster" else "default"
+        alone = member(name, HOSTS["b.test"], disk="theirs", founders=[NodeId(name)], cluster_id=cluster_id)
+        await stack.enter_async_context(alone)
+        b = await stack.enter_async_context(member("b.test", "127.0.0.5"))
+        await until(lambda: refusals(caplog) and b.is_leader())  # b reaches a, but a does not reach b
+        write = asyncio.create_task(a.propose("data", b"meanwhile", timeout=20))
+        await asyncio.wait([write], timeout=0.5)
+        names["b.test"] = "127.0.0.5"
+        assert await write == b"2"
