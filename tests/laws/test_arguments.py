@@ -8,6 +8,8 @@ import inspect
 import re
 from contextlib import closing, nullcontext
 from dataclasses import asdict
+from decimal import Decimal
+from fractions import Fraction
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
 
@@ -239,6 +241,14 @@ async def test_stand_ins_mocks_and_generators_pass(at):
     async with RaftConsensus(NODE, iter([NODE]), store=MemoryLogStore()) as node:
         await node.start(None)
         assert node.get_cluster_nodes() == [NODE]
+
+
+@pytest.mark.parametrize("number", [float, Decimal, Fraction])
+async def test_a_port_may_be_any_whole_number(at, number):
+    await channel(at, port=number(at.port))
+    await channel(at, host="localhost", port=number(at.port))
+    with pytest.raises(TypeError, match="port: must be"):
+        await channel(at, port=number(at.port + 0.5))
 
 
 @pytest.mark.parametrize("cls", [Channel, ConnectionPool, Server, RaftConsensus])
