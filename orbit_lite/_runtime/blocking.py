@@ -10,6 +10,7 @@ stack of its own, so a callback can do the work of a thread.
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -34,6 +35,23 @@ def refuse_coroutines(instead: str) -> None:
     loop = running_loop()  # under gevent, it may be that of another greenlet
     if loop is not None and getattr(loop, THREAD_ID, None) in (None, threading.get_ident()):
         raise _as_bug(ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}"))
+
+
+def refuse_outside_cells(instead: str, needed_loop: asyncio.AbstractEventLoop | None = None) -> None:
+    """Do as `refuse_coroutines`, except in a Jupyter kernel, which runs even a synchronous cell in its event loop.
+
+    Args:
+        instead: the advice in the error's message.
+        needed_loop: the loop that must run for the wait to end. Not even a cell may block that loop.
+    """
+    loop = running_loop()
+    if loop is not None and (loop is needed_loop or not _is_jupyter_kernel()):
+        refuse_coroutines(instead)
+
+
+def _is_jupyter_kernel() -> bool:
+    get_ipython = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    return get_ipython is not None and getattr(get_ipython(), "kernel", None) is not None  # a terminal has none
 
 
 class _Blocked:
@@ -67,7 +85,7 @@ class _Threads:
         self.linger = 1.0
         self.patience = PATIENCE or 3600.0
         self.waiter = _Blocked
-        self.check_may_block = refuse_coroutines
+        self.check_may_block = refuse_outside_cells
         self.start = start_thread
 
     def condition(self) -> threading.Condition:

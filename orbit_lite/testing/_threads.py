@@ -12,7 +12,7 @@ from contextlib import nullcontext, suppress
 from types import FrameType
 from typing import Any, Final, TypeVar
 
-from orbit_lite._runtime.blocking import refuse_coroutines
+from orbit_lite._runtime.blocking import refuse_outside_cells
 from orbit_lite.rpc.client._loop_thread import LoopThread
 
 _Result = TypeVar("_Result")
@@ -89,8 +89,9 @@ class OnLoop(LoopThread):
 
         That is the test's loop if there is one, or else this object's private loop.
         """
-        refuse_coroutines(self._instead)
-        return super().ready() if self.is_closed or (loop := self._find()) is None else loop
+        loop = self._find()
+        refuse_outside_cells(self._instead, loop)
+        return super().ready() if self.is_closed or loop is None else loop
 
     def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
         """Run the coroutine `begin()` in the test's event loop or the private loop, and return a future for its result.

@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from queue import Empty, Queue
 from typing import Any, TypeAlias, TypeVar
 
-from orbit_lite._runtime.blocking import HOST, refuse_coroutines
+from orbit_lite._runtime.blocking import HOST, refuse_outside_cells
 from orbit_lite._runtime.greenlets import run_loop
 from orbit_lite._runtime.outcomes import run_from_thread
 from orbit_lite.background import is_exiting, start_thread
@@ -63,7 +63,7 @@ class LoopThread:
         Raises ConfigurationError if it is called from a coroutine, or in a forked child of the process that has
         started the thread. Raises ConnectError after `stop`.
         """
-        refuse_coroutines(self._instead)
+        refuse_outside_cells(self._instead, self._loop)
         if self._thread is None and self._pid != os.getpid():  # the process forked before the first call: start afresh
             self._pid, self._lock = os.getpid(), threading.Lock()
         refuse_fork(self._pid, self._kind)
