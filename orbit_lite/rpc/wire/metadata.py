@@ -81,9 +81,9 @@ class Metadata:
 
     def __init__(self, metadata: MetadataLike | None = None) -> None:
         self._headers: Headers | None = None  # kept after the first `encode`, since many calls share one Metadata
-        is_list = type(metadata) is list  # for speed, since `isinstance` takes long for an abstract class
-        pairs = metadata.items() if not is_list and isinstance(metadata, Mapping) else metadata or ()
-        self._pairs: tuple[tuple[str, Value], ...] = tuple(pairs)
+        if type(metadata) is not list and isinstance(metadata, Mapping):  # asking an abstract class takes long
+            metadata = metadata.items()
+        self._pairs: tuple[tuple[str, Value], ...] = tuple(metadata or ())  # type: ignore[arg-type]  # no mapping
 
     @staticmethod
     def _is_reserved(name: str) -> bool:
@@ -115,7 +115,7 @@ class Metadata:
     def _encode(self) -> Headers:
         headers: list[tuple[str, str]] = []
         for name, value in self._pairs:
-            if not isinstance(name, str) or not _NAME.fullmatch(name):
+            if not _is_name(name):
                 raise MetadataError(f"metadata name {quote(str(name))!r}: only 0-9 a-z _ . - are allowed")
             if self._is_reserved(name):
                 raise MetadataError(f"metadata name {name!r} is reserved")
@@ -235,6 +235,11 @@ def encode_message(text: str) -> str:
 def decode_message(text: str) -> str:
     """Decode a grpc-message; never raises. Broken escapes stay as they are; bytes that are not UTF-8 become U+FFFD."""
     return unquote_to_bytes(text.encode("latin-1", "replace")).decode("utf-8", "replace")
+
+
+def _is_name(name: object) -> bool:
+    """Return whether `name` is a string that is valid as a key of gRPC metadata. Any other object gives False."""
+    return isinstance(name, str) and _NAME.fullmatch(name) is not None
 
 
 def _decode_binary(text: str) -> bytes | None:
