@@ -47,6 +47,7 @@ from benchmarks.network.failed_calls import failed_calls
 from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
 from benchmarks.network.http_port import http_port
+from benchmarks.network.ladder import ladder
 from benchmarks.network.links import links
 from benchmarks.network.memory import memory
 from benchmarks.network.messages import messages
@@ -73,6 +74,7 @@ from benchmarks.run import FLOOR, OURS, Run, interpreter
 SCENARIOS = {
     "expectations": expectations,
     "headline": headline,
+    "ladder": ladder,
     "pythons": pythons,
     "unary": unary,
     "payload": payload,

@@ -54,6 +54,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("open", "calls left open", 0),
     ),
     "transport": (("per_cpu_s", "per CPU second", 0), ("calls_per_s", "calls or messages/s", 0)),
+    "ladder": (("cpu_us", "CPU µs, both sides", 0), ("client_us", "client", 0), ("server_us", "server", 0)),
     "messages": (("cpu_us", "CPU µs", 0),),
     "plain-http": (("cpu_us", "CPU µs", 0),),
     "http-port": (("p50_us", "median µs", 0),),

@@ -29,6 +29,8 @@ CONTENDERS = {
     "grpcio": ("benchmarks.network.grpcio_side", "SyncServer", "SyncClient"),
     "orbit-lite table": ("benchmarks.network.table_side", "OrbitServer", "OrbitClient"),
     "grpc.aio table": ("benchmarks.network.table_side", "AioServer", "AioClient"),
+    "orbit-lite ladder": ("benchmarks.network.ladder_side", "OrbitServer", "OrbitClient"),
+    "grpc.aio ladder": ("benchmarks.network.ladder_side", "AioServer", "AioClient"),
     "in_thread": ("benchmarks.network.threads_side", "ThreadServer", "SyncClient"),
     "put": ("benchmarks.cluster.raft_side", "", "PutClient"),
     "asyncio echo": ("benchmarks.network.echo_side", "EchoServer", "EchoClient"),

@@ -15,7 +15,18 @@ from benchmarks import expectations, headline
 from benchmarks.actors import actors, durable, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT
 from benchmarks.cluster import containers, distance, failover, raft
-from benchmarks.network import costs, failed_calls, first_reply, messages, plain_http, pythons, telemetry, threads, tls
+from benchmarks.network import (
+    costs,
+    failed_calls,
+    first_reply,
+    ladder,
+    messages,
+    plain_http,
+    pythons,
+    telemetry,
+    threads,
+    tls,
+)
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import against, times
@@ -73,6 +84,7 @@ TABLES = {
     headline.SCENARIO: tuple(
         _ratio(f"{case} ÷ {peer}", headline.SCENARIO, case, peer) for case, peer in headline.RATIOS
     ),
+    ladder.SCENARIO: tuple(Figure(case, ladder.SCENARIO, case, "cpu_us") for case in ladder.RUNGS.values()),
     pythons.SCENARIO: tuple(Figure(case, pythons.SCENARIO, case, "cpu_us") for case in pythons.CASES),
     "start": tuple(
         Figure(
@@ -202,6 +214,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
             return marked[0]  # --case has left them out
         cells = {
             expectations.SCENARIO: _expectation_rows(run.results, others),
+            ladder.SCENARIO: _ladder_rows(run.results, others),
             pythons.SCENARIO: _python_rows(run.results, others),
             COSTS: _cost_rows(run.results),
             RETRIES: _retry_rows(run.results),
@@ -239,6 +252,18 @@ def _expectation_rows(results: Results, others: Sequence[str]) -> Iterator[list[
             found = Spread.of(results.get(expectations.SCENARIO, row.case, contender, row.metric))
             cells.append(f"**{_with_range(found)}**" if row.is_missed(found) else _with_range(found))
         yield [row.expected, _judged(row.measure, results, expectations.SCENARIO, row.case), *cells]
+
+
+def _ladder_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]:
+    """Yield our CPU for each rung, and grpc.aio's CPU divided by ours, also on further interpreters."""
+    headings = [f"{REFERENCE} ÷ ours", *(f"{REFERENCE} ÷ ours on {_interpreter(name)}" for name in others)]
+    yield ["each rung adds", "our CPU, µs", *headings]
+    yield ["---", *["---:"] * (1 + len(headings))]
+    for case in ladder.RUNGS.values():
+        ours = Spread.of(results.get(ladder.SCENARIO, case, OURS, "cpu_us"))
+        ratios = (results.ratio(ladder.SCENARIO, case, "cpu_us", REFERENCE, name) for name in (OURS, *others))
+        cells = ("" if ratio is None else _with_range(ratio) for ratio in ratios)
+        yield [_judged(case, results, ladder.SCENARIO, case), _rounded(ours.median), *cells]
 
 
 def _python_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]:
