@@ -243,6 +243,8 @@ class ConnectionPool:
                     return await attempt(channel)
             except OrbitError as error:
                 error.at(peer=known.endpoint.url, attempt=attempts.count)
+                if channel.last is not None:  # the function may have rejected a reply, or given up waiting for it
+                    attempts.avoid(known.endpoint, channel.last)
                 raise
 
         return await attempts.run(attempt_in_time)

@@ -223,7 +223,7 @@ class PoolAttempts(Attempts[PooledChannel]):
         self._endpoint = endpoint
 
     async def pick(self) -> PooledChannel:
-        return PooledChannel(self._endpoint, avoid=None if self.channel is None else self.channel.last)
+        return PooledChannel(self._endpoint, avoid=self.avoided(self._endpoint.endpoint))
 
     @property
     def log_limit(self) -> LogLimit:
@@ -361,17 +361,21 @@ class _PooledCaller:
         endpoint, slot, self.slot = self._endpoint, self.slot, None
         endpoint.ended(slot, status, self._started, self._stats)
         if error is not None or self._is_admitted or endpoint.admission.is_active:
-            self._settle(status, stream, error)
+            self._settle(status, slot, stream, error)
         if endpoint.observers and stream is not None:
             for observer in endpoint.observers:
                 observer.call_ended(status, stream, error, self._started, self._stats is not None)
 
-    def _settle(self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None) -> None:
+    def _settle(
+        self, status: Status | None, slot: Slot | None, stream: Stream | Exchange | None, error: OrbitError | None
+    ) -> None:
         """Tell the endpoint's breaker and concurrency limit, and the call's record, how the call ended."""
         admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._stats is not None
         record = self._record or self._channel._record
         if error is not None and record is not None:
             record.holdup = self._holdup
+            if slot is not None:
+                record.avoid(self._endpoint.endpoint, slot)
         if error is not None and stream is not None:
             self._channel.is_committed = stream.head is not None and not stream.is_head_only
             if self._is_admitted is not False:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from orbit_lite.rpc.client.assignment import Slot
+from orbit_lite.rpc.endpoint import Endpoint
+
 
 class Report(Protocol):
     """Tells an endpoint's breaker of one failed attempt."""
@@ -35,6 +38,17 @@ class AttemptRecord:
 
     holdup: Holdup | None = None
     _report: Report | None = None
+    _failed_on: dict[Endpoint, Slot] | None = None  # made on first use, since most calls never fail
+
+    def avoid(self, endpoint: Endpoint, slot: Slot) -> None:
+        """Record that an attempt has failed on the connection `slot` to `endpoint`."""
+        if self._failed_on is None:
+            self._failed_on = {}
+        self._failed_on[endpoint] = slot
+
+    def avoided(self, endpoint: Endpoint) -> Slot | None:
+        """Return the connection to `endpoint` on which the call has failed last, or None."""
+        return None if self._failed_on is None else self._failed_on.get(endpoint)
 
     def keep_fault(self, report: Report) -> None:
         """Keep a failure. An earlier failure is reported now, since the program has gone on without a retry."""
@@ -58,5 +72,6 @@ class AttemptRecord:
     def hand_over(self, heir: AttemptRecord) -> None:
         """Move all that is recorded to `heir`, which goes on with the call."""
         heir.holdup = self.holdup
+        heir._failed_on = self._failed_on
         heir._report = self._report
         self._report = None

@@ -64,6 +64,8 @@ class Course(Attempts[PooledChannel]):
         self.tried.append(member)
         rules = self.plan.rules
         channel = PooledChannel(member.pooled)
+        if self._failed_on is not None:
+            channel.avoid = self.avoided(member.pooled.endpoint)
         if rules.max_request_bytes is not None or rules.max_reply_bytes is not None:
             channel.target = channel.target.limited(rules.max_request_bytes, rules.max_reply_bytes)
         return channel
@@ -125,7 +127,11 @@ class Course(Attempts[PooledChannel]):
             self.plan.group.counts["hedges"] += number > 0
             channel = await self.pick()
             self.count += 1
-            return await attempt(channel)
+            channel._record = self
+            try:
+                return await attempt(channel)
+            finally:
+                self.report_fault()
 
         try:
             return await hedge(Hedges(rule, self.rules.budget), once, self.deadline)
