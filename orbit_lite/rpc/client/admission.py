@@ -93,7 +93,8 @@ class Admission:
         holdup = holdup or Holdup()
         if not self.breaker.admit(now) and not self.breaker.spares(path):
             self._refused["open"] += 1
-            problem = f"the breaker is open for {self.breaker.probe_at - now:.1f} s more, after: {self._last_fault}"
+            holdup.breaker_pause = self.breaker.probe_at - now
+            problem = f"the breaker is open for {holdup.breaker_pause:.1f} s more, after: {self._last_fault}"
             raise BreakerOpen(problem, peer=self._url)
         if not is_unary or self._has_room(now):
             self.limit.in_flight += is_unary

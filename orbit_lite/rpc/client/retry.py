@@ -8,6 +8,9 @@ from multiplying the load on a failing server.
 A *failover* goes to another endpoint at once, and costs no token of the budget: when a server dies, all its calls fail
 together, and the others can take them. It follows a refusal, and a lost connection if the method may run twice.
 
+A breaker's refusal is retried if the call can outlast the breaker's pause. The server has seen nothing of that attempt,
+so the retry needs no token.
+
 `attempt_timeout` limits an attempt only if a retry can follow it, so that this limit alone never fails a call.
 """
 
@@ -317,7 +320,8 @@ class Retries:
             self._refusals += 1
             return 0.0
         if isinstance(error, BreakerOpen):
-            return None
+            is_listed = rule is None or error.code in rule.codes
+            return self._after_breaker(holdup.breaker_pause, remaining, draw) if is_listed else None
         if holdup.has_waited_in_line and not self._was_limited:  # else the line took only one attempt's time
             return Withheld.DEADLINE
         self._failures += 1
@@ -345,16 +349,38 @@ class Retries:
         if verdict is None or isinstance(verdict, Withheld):
             return verdict
         self._waited += holdup.redial_wait
-        if holdup.redial_wait and self._waited >= self._whole_backoff():
+        if holdup.redial_wait and self._waited >= max(sum(self._longest_delays()), _LEAST_BACKOFF):
             return Withheld.BACKOFF
         self._waited += verdict
         return verdict
 
-    def _whole_backoff(self) -> float:
-        """Return the seconds that the delays of all retries may add up to."""
-        backoff = self._policy.backoff
-        delays = [backoff.after(number + 1, 1.0) for number in range(self._policy.transport.retry_attempts)]
-        return max(sum(delays), _LEAST_BACKOFF)
+    def _after_breaker(self, pause: float, remaining: float, draw: float) -> float | Withheld | None:
+        """Decide on a retry after the refusal of a breaker that stays open for `pause` more seconds."""
+        pause += _SHORTEST  # a timer may fire a little early
+        delays = self._longest_delays()[self._failures :]
+        if pause > sum(delays):
+            return None
+        if pause >= remaining:
+            return Withheld.DEADLINE
+        self._failures += 1
+        self._backoffs += 1
+        wait = self._backoff.after(self._failures, draw)
+        if len(delays) == 1:  # jitter must not bring the last retry into the pause
+            wait = max(wait, pause)
+        if wait >= remaining:
+            wait = pause
+        self._waited += wait
+        return wait
+
+    @property
+    def _backoff(self) -> Backoff:
+        return self._policy.backoff if self._rule is None else self._rule.backoff
+
+    def _longest_delays(self) -> list[float]:
+        """Return the most seconds that a call may wait before each of its retries."""
+        retries = self._policy.transport.retry_attempts if self._rule is None else self._rule.attempts - 1
+        backoff = self._backoff
+        return [backoff.after(number + 1, 1.0) for number in range(retries)]
 
     def _by_rule(self, rule: Retry, error: OrbitError, remaining: float, draw: float) -> float | Withheld | None:
         """Decide on a retry by a service config's retryPolicy."""

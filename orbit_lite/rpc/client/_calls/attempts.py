@@ -16,7 +16,7 @@ from math import inf
 from time import monotonic
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.errors import BreakerOpen, Executed, OrbitError
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.record import AttemptRecord
 from orbit_lite.rpc.client.retry import Retries, Retry, RetryBudget, RetryPolicy
@@ -208,7 +208,7 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
             self.count_retry()
             is_routine = has_other or self.rules.rule is not None
             level = logging.INFO if is_routine else logging.WARNING
-            if not self.log_limit.allows(monotonic()):
+            if isinstance(error, BreakerOpen) or not self.log_limit.allows(monotonic()):  # a breaker warns as it opens
                 level = logging.DEBUG
             log.log(level, "%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
         return delay

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from typing import Protocol
 
 from orbit_lite.rpc.client.assignment import Slot
@@ -20,10 +21,12 @@ class Holdup:
     Attributes:
         redial_wait: the seconds that the attempt has waited for the next dial to begin.
         has_waited_in_line: whether the attempt has used up its time in a line, which a retry would join again.
+        breaker_pause: for how many more seconds the breaker that has refused the attempt stays open; inf = unknown.
     """
 
     redial_wait = 0.0
     has_waited_in_line = False
+    breaker_pause = inf
 
 
 class AttemptRecord:

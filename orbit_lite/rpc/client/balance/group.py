@@ -166,8 +166,8 @@ class EndpointGroup:
         """Wait until an endpoint is ready for a call, and return it. Raises ConnectError and DeadlineExceeded.
 
         Endpoints may be connected and still refuse calls, for example because their circuit breakers are open. If
-        only such endpoints are left, this returns one of them, unless `for_ready` is set. The call then fails
-        there, with an error that names the reason.
+        only such endpoints are left, this returns the endpoint whose breaker's pause ends first, unless `for_ready` is
+        set. The attempt then fails there, with an error that names the reason.
 
         Args:
             member: the endpoint that `pick_now` has returned, or None.
@@ -198,8 +198,9 @@ class EndpointGroup:
                 if sparing is not None:
                     return sparing
             if member is None and not for_ready:
-                if (refusing := next((one for one in self.members.values() if one.is_ready), None)) is not None:
-                    return refusing
+                refusing = [other for other in self.members.values() if other.is_ready]
+                if refusing:
+                    return min(refusing, key=lambda other: other.pooled.admission.breaker.probe_at)
                 if not self._is_pending(call.began):
                     raise self._connect_error(call)
             if now >= deadline:
