@@ -202,10 +202,11 @@ class BreakerConfig(Config):
     failure_codes: _Statuses = statuses(frozenset({Status.UNAVAILABLE}))
     """Statuses that count as failures of the endpoint, besides lost connections. Errors of actors never count."""
 
-    open_time: _Seconds = seconds(1.0, 0.001, 3600.0)
-    """Time until an open breaker admits a probe. It doubles each time the probe fails."""
+    open_time: _Seconds = seconds(DefaultValue(1.0), 0.001, 3600.0)
+    """Time until an open breaker admits a probe. It doubles each time the probe fails. If you set neither this nor
+    `max_open_time`, it doubles only while a balancer has another server."""
 
-    max_open_time: _Seconds = seconds(10.0, 0.001, 3600.0)
+    max_open_time: _Seconds = seconds(DefaultValue(10.0), 0.001, 3600.0)
     """Upper bound of `open_time` as it doubles."""
 
     recovery_time: _Seconds = seconds(10.0, 0.0, 3600.0)

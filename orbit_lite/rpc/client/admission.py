@@ -25,7 +25,7 @@ from orbit_lite.rpc.client._calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, BreakerState, is_fault
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
-from orbit_lite.rpc.rpc_config import BreakerConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig, DefaultValue
 from orbit_lite.rpc.wire.overload import was_shed
 from orbit_lite.telemetry.metrics import Sample
 
@@ -49,7 +49,8 @@ class Admission:
     def __init__(self, url: str, config: BreakerConfig, *, bounds_line: bool = True) -> None:
         self._bounds_line = bounds_line
         self.config = config
-        self.breaker = Breaker(config)
+        has_default_times = all(isinstance(time, DefaultValue) for time in (config.open_time, config.max_open_time))
+        self.breaker = Breaker(config, config.open_time if has_default_times else inf)
         self.limit = ConcurrencyLimit(config.latency_tolerance)
         #: While this is false, calls need neither `admit` nor `succeeded`.
         self.is_active = self.limit.is_active
@@ -63,7 +64,7 @@ class Admission:
     def share(self, now: float) -> float:
         """Return how much of its normal traffic a load balancer should send to the endpoint now, from 0 to 1.
 
-        The result is 0 while the circuit breaker refuses calls.
+        The result is 0 during the pause of the circuit breaker.
         """
         share = self.breaker.share(now)
         return share * _LAST_RESORT if self.is_active and not self._has_room(now) else share

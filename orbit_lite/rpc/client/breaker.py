@@ -6,6 +6,9 @@
 An open breaker admits no call, a half-open one admits a probe now and then. A recovering one admits all calls, but asks
 balancers for a share that grows. The time open doubles until the endpoint has recovered fully.
 
+That time has two effects: balancers *avoid* the endpoint, and the breaker *refuses* calls. Avoiding costs nothing while
+there is another endpoint, but a refused call may be lost. So the refusal can have a shorter limit.
+
 If the last failure was a status, the endpoint itself works. Its open breaker then *spares* each method of which no call
 has failed for good: balancers prefer other endpoints, but such calls are not refused.
 """
@@ -56,13 +59,19 @@ class Breaker:
     """A circuit breaker, which opens after several failures in a row.
 
     In its methods, `started` is the time at which a call began, and `draw` is a random number from 0 to 1.
+
+    Args:
+        longest_refusal: the most seconds after a failure until a probe is admitted, however long balancers avoid the
+            endpoint.
     """
 
     __slots__ = (
+        "_avoided_until",
         "_blamed",
         "_config",
         "_failed_at",
         "_lapses_at",
+        "_longest_refusal",
         "_streak",
         "failures",
         "is_open",
@@ -70,8 +79,9 @@ class Breaker:
         "recovered_at",
     )
 
-    def __init__(self, config: BreakerConfig) -> None:
+    def __init__(self, config: BreakerConfig, longest_refusal: float = inf) -> None:
         self._config = config
+        self._longest_refusal = longest_refusal
         #: Failures in a row. Calls that were in flight together count once: one lost connection ends them all.
         self.failures = 0
         #: Whether it is open or half open.
@@ -79,6 +89,7 @@ class Breaker:
         #: No call is admitted before this time.
         self.probe_at = -inf
         self.recovered_at = -inf
+        self._avoided_until = -inf  # never before `probe_at`
         self._failed_at = -inf
         self._lapses_at = inf  # finite while probes are out
         self._streak = 0  # openings without a full recovery between them
@@ -87,16 +98,17 @@ class Breaker:
     def state(self, now: float) -> BreakerState:
         """Return the breaker's state at the time `now`."""
         if self.is_open:
-            return BreakerState.OPEN if now < self.probe_at and self._lapses_at == inf else BreakerState.HALF_OPEN
+            is_paused = now < self._avoided_until and self._lapses_at == inf
+            return BreakerState.OPEN if is_paused else BreakerState.HALF_OPEN
         return BreakerState.RECOVERING if now < self.recovered_at else BreakerState.CLOSED
 
     def share(self, now: float) -> float:
         """Return how much of its normal traffic the endpoint should get now, as a fraction from 0 to 1.
 
-        The fraction is 0 while the breaker refuses calls. After the breaker has closed again, it rises gradually
+        The fraction is 0 while balancers avoid the endpoint. After the breaker has closed again, it rises gradually
         to 1.
         """
-        if now < self.probe_at:
+        if now < self._avoided_until:
             return 0.0
         if self.is_open or now >= self.recovered_at:
             return 1.0
@@ -113,8 +125,13 @@ class Breaker:
             self._close(now)
         elif self.is_open:
             self.probe_at = now + self._config.open_time
+            self._avoided_until = max(self._avoided_until, self.probe_at)
             self._lapses_at = min(self._lapses_at, now + self._config.max_open_time)
         return True
+
+    def awaits_probe(self, now: float) -> bool:
+        """Return whether the breaker would admit a probe, although balancers still avoid the endpoint."""
+        return self.probe_at <= now < self._avoided_until
 
     def spares(self, path: str) -> bool:
         """Return whether calls of a method may begin although `admit` refuses them."""
@@ -156,11 +173,14 @@ class Breaker:
         if self.state(now) is not BreakerState.OPEN:
             self._streak = self._streak + 1 if self.is_open or now < self.recovered_at else 1
             backoff = Backoff(self._config.open_time, self._config.max_open_time, growth=2.0, high=1.0)
-            self.probe_at = now + backoff.after(self._streak, draw)
+            self._avoided_until = now + backoff.after(self._streak, draw)
+            self.probe_at = min(self._avoided_until, now + self._longest_refusal)
         self.probe_at = max(self.probe_at, now + at_least)
+        self._avoided_until = max(self._avoided_until, self.probe_at)
         self.is_open, self._failed_at, self._lapses_at = True, now, inf
 
     def _close(self, now: float) -> None:
         self.is_open, self.failures, self.probe_at, self._lapses_at = False, 0, -inf, inf
+        self._avoided_until = -inf
         self._blamed = None
         self.recovered_at = now + self._config.recovery_time

@@ -1,8 +1,8 @@
 """Pick the endpoint for a call: from the nearest locality that has a usable one, by the policy. Without I/O.
 
-An endpoint gets no calls while it is down or unhealthy, or its breaker is open. One that is at its concurrency limit,
-is ejected, or was tried by the call, gets the call only if no other can take it. An endpoint that returns gets a
-growing share.
+An endpoint gets no calls while it is down or unhealthy, or its breaker refuses them. One that is at its concurrency
+limit, is ejected, was tried by the call, or awaits an early probe, gets the call only if no other can take it. An
+endpoint that returns gets a growing share.
 
 A policy picks among endpoints that are equally near. It asks only those that it considers whether they are usable, so a
 pick costs about the same among a thousand endpoints as among three.
@@ -77,6 +77,7 @@ class Balancer(Generic[B]):
             or self._nearest(lambda one: share_of(one) * one.ejection.share(now) > 0 and one not in tried, now)
             or self._nearest(lambda one: share_of(one) > 0 and one not in tried, now)
             or self._nearest(lambda one: share_of(one) > 0, now)
+            or self._nearest(lambda one: one.is_ready and one.link.admission.breaker.awaits_probe(now), now)
         )
 
     def pick_sparing(self, path: str, now: float, tried: Container[B]) -> B | None:
