@@ -120,7 +120,7 @@ class TransportConfig(Config):
     attempt_timeout: _OptionalSeconds = seconds(None, 0.001, none="off")
     """Time after which a pool cancels an attempt and retries the call; None = never. It applies only to transaction
     messages and idempotent unary calls, and never to their last attempt. Actor calls, and methods that are hedged or
-    have a retryPolicy, ignore it."""
+    have a retryPolicy, ignore it. It pauses while retries keep reaching it."""
 
     max_waiting: int = size(MAX_WAITING, 1, 1 << 50)
     """Maximum bytes of replies that have arrived and wait to be read, in a whole pool or channel. Above this, the

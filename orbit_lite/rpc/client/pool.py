@@ -234,7 +234,7 @@ class ConnectionPool:
         deadline = call_deadline(self.config.request_timeout if timeout is None else timeout, None)
         rules = known.retry_rules(method, idempotent=idempotent)
         if _has_failover:  # the caller tries another endpoint afterwards, which retries must not delay for long
-            rules = rules._replace(policy=self._eager_policy, budget=known.budget)
+            rules = rules._replace(policy=self._eager_policy, budget=known.budget, may_pause_limit=False)
         attempts = PoolAttempts(known, rules, deadline, is_unary=True)
 
         async def attempt_in_time(channel: PooledChannel) -> T:

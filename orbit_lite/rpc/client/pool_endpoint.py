@@ -23,6 +23,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES, RetryRules
+from orbit_lite.rpc.client._calls.limit_pause import LimitPause
 from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import MAX_WAITING, Assignment, Postponed, Slot, Waiter
@@ -160,6 +161,7 @@ class PoolEndpoint:
         self._usual_budget = self.budget if has_budget(policy.config) else RetryBudget(policy.config)
         self._rules: dict[tuple[str, bool], RetryRules] = {}  # the results of `retry_rules`, for speed
         self.retry_log = LogLimit(LOGGED_RETRIES)
+        self.limit_pause = LimitPause()
         self._last_backoff = (0.0, 0.0)  # the start and the end of the delay before the last dial that has failed
         self._warnings = LogLimit()
         max_waiting = MAX_WAITING if bounds_lines else inf

@@ -15,6 +15,7 @@ from orbit_lite.errors import Executed, OrbitError, Status
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._call_methods import CallMethods
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
+from orbit_lite.rpc.client._calls.limit_pause import LimitPause
 from orbit_lite.rpc.client._calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.assignment import Slot
 from orbit_lite.rpc.client.call import ClientCall
@@ -135,7 +136,10 @@ class PooledChannel(CallMethods):
             return await reply_of(sender, unary, request, timeout, metadata, self._retry_after)
         attempts = self._attempts_of(unary.method, call_deadline(timeout, None))
         retry = partial(self._retry_after, attempts=attempts)
-        return await reply_of(sender, unary, request, attempts.timeout or timeout, metadata, retry)
+        reply = await reply_of(sender, unary, request, attempts.timeout or timeout, metadata, retry)
+        if attempts.count == 1:  # the loop of retries records its own success
+            attempts.succeeded()
+        return reply
 
     def _retry_after(  # noqa: PLR0917  # as `reply_of` calls it
         self,
@@ -221,6 +225,7 @@ class PoolAttempts(Attempts[PooledChannel]):
     def __init__(self, endpoint: PoolEndpoint, rules: RetryRules, deadline: Deadline | None, *, is_unary: bool) -> None:
         super().__init__(rules, inf if deadline is None else deadline.at, is_unary=is_unary)
         self._endpoint = endpoint
+        self._refills_budget = not is_unary  # the endpoint refills it for every unary call, with or without retries
 
     async def pick(self) -> PooledChannel:
         return PooledChannel(self._endpoint, avoid=self.avoided(self._endpoint.endpoint))
@@ -229,9 +234,9 @@ class PoolAttempts(Attempts[PooledChannel]):
     def log_limit(self) -> LogLimit:
         return self._endpoint.retry_log
 
-    def succeeded(self) -> None:
-        if not self.is_unary:  # the endpoint refills its budget for every unary call, with or without retries
-            super().succeeded()
+    @property
+    def limit_pause(self) -> LimitPause:
+        return self._endpoint.limit_pause
 
     async def ask(self, unary: UnaryMethod[Any], request: object, metadata: Metadata, channel: PooledChannel) -> Any:
         """Make one further attempt of a unary call on `channel`, and return the reply.

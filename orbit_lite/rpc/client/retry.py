@@ -264,12 +264,16 @@ class Retries:
         self._was_limited = False
         self._waited = 0.0  # seconds of delays, and of waits for the next dial
 
-    def attempt_limit(self, remaining: float) -> float | None:
+    def attempt_limit(self, remaining: float, *, is_paused: bool = False) -> float | None:
         """Return the time limit in seconds for the next attempt of a unary call.
 
         Return None if the attempt has no limit of its own, and may use the `remaining` seconds until the deadline.
+
+        Args:
+            is_paused: whether `attempt_timeout` pauses, because the server is slow as a whole.
         """
-        if self._rule is not None:  # a retryPolicy has no limit for an attempt (gRFC A6)
+        self._was_limited = False
+        if is_paused or self._rule is not None:  # a retryPolicy has no limit for an attempt (gRFC A6)
             return None
         limit = self._policy.attempt_limit(
             failures=self._failures, remaining=remaining, idempotent=self._idempotent, budget=self._budget

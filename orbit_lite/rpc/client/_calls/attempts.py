@@ -16,8 +16,9 @@ from math import inf
 from time import monotonic
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from orbit_lite.errors import BreakerOpen, Executed, OrbitError
+from orbit_lite.errors import BreakerOpen, Executed, OrbitError, TimeoutError
 from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.client._calls.limit_pause import LimitPause
 from orbit_lite.rpc.client._calls.record import AttemptRecord
 from orbit_lite.rpc.client.retry import Retries, Retry, RetryBudget, RetryPolicy
 from orbit_lite.rpc.deadline import Deadline
@@ -46,6 +47,7 @@ class RetryRules(NamedTuple):
         path: the method, as `/package.Service/Method`.
         is_idempotent: whether a call may be retried although it may have run.
         rule: the retryPolicy of a service config. If it is set, it replaces `policy`.
+        may_pause_limit: whether `attempt_timeout` pauses while the server is slow as a whole.
     """
 
     path: str
@@ -53,6 +55,7 @@ class RetryRules(NamedTuple):
     budget: RetryBudget
     is_idempotent: bool
     rule: Retry | None = None
+    may_pause_limit: bool = True
 
 
 class Attempts(AttemptRecord, ABC, Generic[C]):
@@ -64,6 +67,11 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
         deadline: when all attempts must have ended, in monotonic seconds. Infinite if the call has no deadline.
         is_unary: whether the call is unary. The setting `attempt_timeout` limits only the attempts of unary calls.
     """
+
+    _refills_budget = True
+    _pause: LimitPause | None = None  # set if the call's attempts count for it
+    _slow_at = inf  # when the current attempt reaches `attempt_timeout`, even if that does not limit it
+    _was_slow = False  # whether an earlier attempt has reached it
 
     def __init__(self, rules: RetryRules, deadline: float, *, is_unary: bool) -> None:
         self.rules = rules
@@ -87,6 +95,11 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
     @abstractmethod
     def log_limit(self) -> LogLimit:
         """The rate limit for the log lines about retries."""
+
+    @property
+    @abstractmethod
+    def limit_pause(self) -> LimitPause:
+        """Decides when `attempt_timeout` pauses for the call's servers."""
 
     def has_other_endpoint(self) -> bool:
         """Return whether a retry could go to an endpoint that this call has not tried yet."""
@@ -136,7 +149,7 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
                     self.channel = channel
                     after = error
                 else:
-                    if is_whole and not self.rules.budget.is_full:
+                    if is_whole and (self._pause is not None or not self.rules.budget.is_full):
                         self.succeeded()
                     return result
                 finally:
@@ -151,10 +164,18 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
         """Record that a new attempt begins on `channel`, and set that attempt's deadline if it needs its own."""
         self.channel = channel
         self.count += 1
-        if self.is_unary and self.rules.policy.transport.attempt_timeout is not None:
-            now = monotonic()
-            limit = self._get_retries().attempt_limit(self.deadline - now)
-            self._attempt_ends = self.deadline if limit is None else now + limit
+        rules = self.rules
+        setting = rules.policy.transport.attempt_timeout
+        if setting is None or not self.is_unary or not rules.is_idempotent or rules.rule is not None:
+            return
+        now = monotonic()
+        is_paused = False
+        if rules.may_pause_limit:
+            self._pause = self.limit_pause
+            self._slow_at = now + setting
+            is_paused = self._pause.is_on(now)
+        limit = self._get_retries().attempt_limit(self.deadline - now, is_paused=is_paused)
+        self._attempt_ends = self.deadline if limit is None else now + limit
 
     @property
     def timeout(self) -> float | None:
@@ -175,7 +196,19 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
 
     def succeeded(self) -> None:
         """Record that the server has answered. That refills the retry budget (a token bucket) a little."""
-        self.rules.budget.succeeded()
+        if self._refills_budget:
+            self.rules.budget.succeeded()
+        if self._pause is None:
+            return
+        if monotonic() < self._slow_at:
+            self._pause.attempt_was_quick()
+        else:
+            self._note_slow_attempt(self._pause)
+
+    def _note_slow_attempt(self, pause: LimitPause) -> None:
+        if self._was_slow:  # a single attempt may have met just one frozen server or connection
+            pause.retry_was_slow(monotonic(), self.rules.policy.transport.attempt_timeout or 0.0)
+        self._was_slow = True
 
     def complete(self, error: OrbitError) -> None:
         """Update an attempt's error so that it describes the whole call.
@@ -190,6 +223,8 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
 
     def _delay_after(self, error: OrbitError) -> float | None:
         """Return the seconds before the next attempt, or None if the call has failed for good."""
+        if self._pause is not None and isinstance(error, TimeoutError):
+            self._note_slow_attempt(self._pause)
         has_other = self.channel is not None and self.has_other_endpoint()
         delay = self._get_retries().delay(
             error,

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
+from orbit_lite.rpc.client._calls.limit_pause import LimitPause
 from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client.balance.attempts import Hedges
 from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -79,6 +80,10 @@ class Course(Attempts[PooledChannel]):
     @property
     def log_limit(self) -> LogLimit:
         return self.plan.group.retry_log
+
+    @property
+    def limit_pause(self) -> LimitPause:
+        return self.plan.group.limit_pause
 
     def count_retry(self) -> None:
         self.plan.group.counts["retries"] += 1

@@ -23,6 +23,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES
+from orbit_lite.rpc.client._calls.limit_pause import LimitPause
 from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client._outage import WaitingCalls
 from orbit_lite.rpc.client.balance.balancer import Balancer
@@ -91,6 +92,7 @@ class EndpointGroup:
         #: Ejections, retries and hedges, by the names of their metrics.
         self.counts = Counter(ejections=0, retries=0, hedges=0)
         self.retry_log = LogLimit(LOGGED_RETRIES)
+        self.limit_pause = LimitPause()
         self._pool = pool
         self._zone = zone or pool.zone
         self._sources = sources_of(target, pool.credentials)
