@@ -89,17 +89,20 @@ class Course(Attempts[PooledChannel]):
         self.plan.group.counts["retries"] += 1
 
     def _delay_after(self, error: OrbitError) -> float | None:
-        """Let a call with `wait_for_ready` go on waiting if it has found its gRPC-Web endpoint down.
-
-        Such an endpoint keeps no socket open, so it counts as ready until a call fails to connect.
-        """
-        if self.plan.rules.wait_for_ready and self.channel is not None and isinstance(error, ConnectError):
-            member = self.tried[-1]
-            if error.retryable and not member.is_ready and member.pooled.endpoint.web_prefix is not None:
-                self.count -= 1  # nothing was sent
-                self.holdup = None
-                return 0.0
+        if self.channel is not None and self._goes_on_waiting(error, self.tried[-1]):
+            self.count -= 1  # nothing has run
+            self.holdup = None
+            return 0.0
         return super()._delay_after(error)
+
+    def _goes_on_waiting(self, error: OrbitError, member: Member) -> bool:
+        """Return whether a call with `wait_for_ready` has found that its endpoint only seemed to be ready.
+
+        A server may accept a connection, and turn the first call away. A gRPC-Web endpoint keeps no socket open, so it
+        counts as ready until a call fails to connect. The call then waits for the next dial, which has its backoff.
+        """
+        is_refused = isinstance(error, ConnectError) and error.retryable
+        return self.plan.rules.wait_for_ready and is_refused and not member.is_ready
 
     async def first_channel(self) -> PooledChannel:
         """Pick an endpoint for a call's first attempt, and return the channel to it.
@@ -130,13 +133,19 @@ class Course(Attempts[PooledChannel]):
 
         async def once(number: int) -> T:
             self.plan.group.counts["hedges"] += number > 0
-            channel = await self.pick()
-            self.count += 1
-            channel._record = self
-            try:
-                return await attempt(channel)
-            finally:
-                self.report_fault()
+            while True:
+                channel = await self.pick()
+                member = self.tried[-1]
+                self.count += 1
+                channel._record = self
+                try:
+                    return await attempt(channel)
+                except OrbitError as error:
+                    if not self._goes_on_waiting(error, member):
+                        raise
+                    self.count -= 1
+                finally:
+                    self.report_fault()
 
         try:
             return await hedge(Hedges(rule, self.rules.budget), once, self.deadline)
