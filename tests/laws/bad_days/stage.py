@@ -26,6 +26,7 @@ class Stock(AsyncExitStack):
         refusals: how many attempts of each call get UNAVAILABLE.
         seconds: how long a handler takes.
         compute: what a handler does without awaiting.
+        config: the settings of the clients that are made from now on.
     """
 
     def __init__(self, ports):
@@ -37,6 +38,7 @@ class Stock(AsyncExitStack):
         self.seconds = 0
         self.compute = lambda: None
         self.servers = []
+        self.config = None
 
     async def attempt(self, name):
         self.attempts[name] += 1
@@ -91,24 +93,28 @@ async def call_on(channel, path, name):
         return [reply async for reply in call]
 
 
+async def pool_for(stock):
+    return await stock.enter_async_context(rpc.ConnectionPool(stock.config, retry=RETRY))
+
+
 async def pool_channel(stock):
-    pool = await stock.enter_async_context(rpc.ConnectionPool(retry=RETRY))
+    pool = await pool_for(stock)
     return partial(call_on, pool.channel(stock.addresses[0]))
 
 
 async def pool_call(stock):
-    pool = await stock.enter_async_context(rpc.ConnectionPool(retry=RETRY))
+    pool = await pool_for(stock)
     return lambda path, name: pool.call(stock.addresses[0], partial(call_on, path=path, name=name), method=path)
 
 
 async def balanced(stock):
-    return partial(call_on, await stock.enter_async_context(rpc.BalancedChannel(stock.addresses, retry=RETRY)))
+    return partial(call_on, rpc.BalancedChannel(stock.addresses, pool=await pool_for(stock)))
 
 
 async def sender(stock):
     """Send a Commit in place of READ. The other methods share the sender's pool."""
     me = NodeId("coordinator")
-    pool = await stock.enter_async_context(rpc.ConnectionPool(retry=RETRY))
+    pool = await pool_for(stock)
     messages = GrpcTransactionMessageSender(me, stock, pool=pool)
 
     def call(path, name):

@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import codec
+from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.grpcio import aio
 from orbit_lite.http2.errors import ErrorCode
@@ -227,6 +228,16 @@ async def test_attempts_are_numbered_and_limited_and_the_last_error_describes_al
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", RETRYING)
+async def test_each_attempt_has_five_resends_of_its_own(table, name, monkeypatch):
+    monkeypatch.setattr("orbit_lite.rpc.client.call.REFUSED", Backoff(0.0))
+    refusals = ["refused stream"] * 5
+    cells = await table(name, *refusals, "unavailable", *refusals, retry_attempts=1)
+    for cell, (server, outcome) in cells.items():
+        assert outcome == ["reply"], cell
+        assert [dict(head).get(NUMBER) for head in server.heads] == [None] * 6 + ["1"] * 6, cell
+
+
 @pytest.mark.parametrize("name", RETRYING)
 async def test_attempt_timeout_limits_the_unary_calls_of_every_stub(table, name):
     cells = await table(name, "stall", kinds=[Cardinality.UNARY_UNARY], attempt_timeout=2.0)

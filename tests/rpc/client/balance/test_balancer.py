@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf, nan
 
 import pytest
@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.rpc import BreakerConfig
+from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.balance.backend import Backend, Locality
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
@@ -25,6 +26,7 @@ pytestmark = pytest.mark.quick
 class Link:
     open_calls: int = 0
     given: float = 1.0
+    admission: Admission = field(default_factory=lambda: Admission("http://test", BreakerConfig()))
 
     def share(self, now: float) -> float:
         return self.given
