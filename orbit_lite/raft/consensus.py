@@ -19,10 +19,12 @@ from orbit_lite._kinds import check_kind, checked_items
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, LiteKind, NodeId, RaftCommand
+from orbit_lite.raft._departure import Departure, Ports
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
-from orbit_lite.raft.core.errors import NotLeader
-from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta
+from orbit_lite.raft._members.standby import Standby, StandbyTransport
+from orbit_lite.raft.core.errors import NotLeader, TransferFailed
+from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta, TimeoutNowRequest
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.status import RaftStatus
@@ -52,7 +54,8 @@ _CLIENTS = 4
 class RaftConsensus:
     """One node of a replicated log. `start` it with a transport, then `propose` commands and `read` the state.
 
-    `async with` stops the node at the end of its block. Call `start` inside the block.
+    `async with` stops the node at the end of its block. Call `start` inside the block. If the block is
+    cancelled, the node stops without a hand-over.
 
     Args:
         node_id: this node's id.
@@ -110,6 +113,8 @@ class RaftConsensus:
         self._start_ended = asyncio.Event()  # set once the node has started, or never will
         self._thread: StoreThread | None = None
         self._driver: Driver | None = None
+        #: Follows the servers of `raft_services`. An owner that hands over by itself sets this to None at once.
+        self._ports: Ports | None = Ports()
         #: Awaited with a timeout before a node is added. It may raise ChangeRefused.
         self._before_add: Callable[[float], Awaitable[None]] | None = None
         #: Returns the size of the large machines' files; see `Retention`. Set it before `start`.
@@ -171,21 +176,42 @@ class RaftConsensus:
         try:
             await self._driver.begin(self._founders)
         except (Exception, asyncio.CancelledError):
-            await self.stop()
+            await self.stop(hand_over=False)
             raise
+        self._prepare_departure(self._driver, transport)
+
+    def _prepare_departure(self, driver: Driver, transport: RaftTransport) -> None:
+        """Prepare for this node's drain and stop, and keep the connections that the drains of its peers need."""
+        ports = self._ports
+        if ports is None or not driver.is_running:
+            return
+        ports.departure = Departure(driver)
+        if isinstance(transport, StandbyTransport):
+            standby = Standby(driver.core, transport, driver.spawn, lambda: driver.is_running and ports.has_opened)
+            driver.spawn(standby.run())
 
     def _store_failed(self, error: BaseException) -> None:
         if self._driver is not None:  # otherwise the store refuses the next write, and the start fails
             self._driver.fail(error)
 
-    async def stop(self) -> None:
+    async def stop(self, *, hand_over: bool = True) -> None:
         """Leave consensus, and return when everything has ended. A second call has no effect.
 
-        Callers that still wait get ProposalLost or NotLeader. Cancelling this call does not interrupt the stop.
+        New proposals get NotLeader from the first moment. Callers that still wait get ProposalLost or NotLeader.
+        Cancelling this call ends a hand-over, but does not interrupt the stop.
+
+        Args:
+            hand_over: a leader first lets another voter take over, which may take half a second. Close the transport
+                only afterwards. False stops at once, as a crash would.
         """
         self._is_stopped = True
         self._start_ended.set()
         if self._driver is not None:
+            try:
+                if hand_over and self._ports is not None and self._ports.departure is not None:
+                    await self._ports.departure.hand_over_for_stop()
+            finally:
+                self._driver.halt()
             await self._driver.stop()
         elif self._thread is not None:
             await self._thread.close()
@@ -193,8 +219,8 @@ class RaftConsensus:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.stop()
+    async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        await self.stop(hand_over=not isinstance(error, asyncio.CancelledError))
 
     def fail(self, error: BaseException) -> None:
         """Stop taking part in consensus because of an error, which `failure` returns from then on."""
@@ -340,7 +366,7 @@ class RaftConsensus:
         """
         await self._start_ended.wait()
         if (driver := self._driver) is not None:
-            await LeaderWork(work, driver.core, driver.changes, driver.replica.until, lambda: driver.is_running).run()
+            await LeaderWork(work, driver.core, driver.changes, driver.replica.until, driver.takes_proposals).run()
 
     def tell(self, note: Callable[[str], None]) -> None:
         """Register a function that gets a line of text for each change of role, leader, term or members.
@@ -408,6 +434,7 @@ class RaftConsensus:
         data = bytes(data)  # the log keeps it, so it must not change
         check_size(data, client, self.config.max_entry_bytes)
         driver = self._running()
+        driver.check_not_stopping()
         seen = None
         if client:
             record = self._first_seen._record(client, driver.core.commit)
@@ -551,6 +578,8 @@ class RaftConsensus:
         driver = self._running()
         if isinstance(request, AppendEntriesRequest) and request.entries:
             driver.replica.check_room()  # the leader treats an error as a lost request, and retries
+        elif driver.core.is_draining and isinstance(request, TimeoutNowRequest) and request.term <= driver.core.term:
+            raise TransferFailed(f"{self.node_id} drains")  # the leader asks another voter; see `Departure._insist`
         driver.core.receive(request, token=token, now=driver.now(), transfer=transfer)
         if isinstance(request, AppendEntriesRequest):
             driver.turn_now()

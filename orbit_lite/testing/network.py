@@ -72,10 +72,10 @@ class MemoryNetwork:
         return transport
 
     async def stop(self, node: RaftConsensus) -> None:
-        """Take a node off the network, and stop it."""
+        """Take a node off the network, and stop it as in a crash: a leader does not hand over."""
         if self.nodes.get(node.node_id) is node:
             del self.nodes[node.node_id]
-        await node.stop()
+        await node.stop(hand_over=False)
 
     def isolate(self, *group: NodeId) -> None:
         """Cut the links between these nodes and all others, in both directions."""

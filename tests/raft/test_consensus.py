@@ -147,7 +147,7 @@ class Cluster:
 
     async def kill(self, node: RaftConsensus) -> None:
         del self.nodes[node.node_id]
-        await node.stop()
+        await node.stop(hand_over=False)
 
     async def leader(self) -> RaftConsensus:
         while True:

@@ -208,6 +208,7 @@ class NodeConsensus(ReplicatedState):
             join=bool(config.join),
         )
         self.consensus._sessionless.update(own)
+        self.consensus._ports = None  # the node hands over by itself, at its own point of a drain or stop
         self.consensus._state_bytes = partial(folder_bytes, self.folders[1])
         self.store._may_have_tail = lambda: version_name(ACTORS, 4) in self.consensus.machines_in_use
         # A log of release f0ac31c lacks the addresses of its founders, so a member that joined needs its seeds, too.

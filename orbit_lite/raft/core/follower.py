@@ -63,7 +63,9 @@ def pre_vote(raft: RaftState, request: PreVoteRequest, token: object) -> None:
     )
     is_granted = is_free and not _hears_leader(raft) and _may_vote_for(raft, request)
     is_orphan = raft.role is Role.FOLLOWER and raft.leader is not None and not _hears_leader(raft)
-    if raft.is_thrifty and is_orphan and not is_granted and not raft.lets_others_lead:
+    has_other_candidates = len(raft.configuration.voters) > 3  # besides the lost leader, the refused node and this one
+    stands_back = raft.lets_others_lead or (raft.is_draining and has_other_candidates)
+    if raft.is_thrifty and is_orphan and not is_granted and not stands_back:
         raft.next_deadline = raft.now  # the lost leader may have spared the candidate, so this node must campaign
     term = request.term if is_granted else raft.term
     raft.answer(token, PreVoteResponse(term, is_granted, raft.node_id))

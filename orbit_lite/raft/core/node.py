@@ -264,6 +264,13 @@ class RaftCore(RaftState):
         if self.role is Role.FOLLOWER:
             self.wait_for_leader()
 
+    def _set_draining(self, is_draining: bool, now: float) -> None:
+        """Set whether this node's port is closed. It then campaigns only after all other voters have had their turn."""
+        self._set_clock(now)
+        self.is_draining = is_draining
+        if self.role is Role.FOLLOWER:
+            self.wait_for_leader()
+
     def propose(
         self, commands: Sequence[RaftCommand], now: float, *, timestamp_ms: int = 0, sender: NodeId | None = None
     ) -> tuple[int, int]:

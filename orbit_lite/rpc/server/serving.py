@@ -50,6 +50,7 @@ from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server._app import ServerApp, server_arguments
 from orbit_lite.rpc.server._def_handlers import advise
 from orbit_lite.rpc.server._guards import run_guards
+from orbit_lite.rpc.server._lasting import Lasting
 from orbit_lite.rpc.server._server_threads import ServerThreads
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import _log_late, status_of
@@ -186,6 +187,7 @@ class Server:
         self._conceal: Callable[[BaseException], None] = lambda _: None
         self._task_lists = [handler.__tasks__ for handler in handlers if hasattr(handler, "__tasks__")]
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
+        self._lasting = Lasting(handlers)
         self._threads = ServerThreads(self.config, self._routes, self.queue)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
         self._listeners.handshakes.room = lambda: self._upkeep.room_for_handshakes(len(self._connections))
@@ -301,6 +303,9 @@ class Server:
             await self._listeners.open(
                 make, host, port, path=path, ssl=ssl, sock=sock, reuse_port=reuse_port, make_plain=make_plain, **binding
             )
+        if not self._draining:
+            for watcher in self._lasting.watchers:
+                watcher.opened(self)
 
     def _maker(self) -> Callable[[], Connection]:
         """Return the factory of this server's connections, which share their settings, keep-alive and header cache."""
@@ -328,7 +333,7 @@ class Server:
             accept=self._accept,
             shortcut=self._take_shortcut if self._has_shortcuts else None,
             on_start=self._started,
-            on_end=self._connections.discard,
+            on_end=self._forget,
             keep_alive=keep_alive,
             memory=HeaderMemory(http2.max_header_list_size, http2.max_header_fields),
             load=self._load,
@@ -356,6 +361,10 @@ class Server:
         elif self._draining:
             connection.go_away(final=False)
 
+    def _forget(self, connection: Connection) -> None:
+        self._connections.discard(connection)
+        self._lasting.forget(connection)
+
     def _limit_connections(self, new: Connection) -> None:
         upkeep = self._upkeep
         count = len(self._connections)
@@ -379,7 +388,8 @@ class Server:
         """Close idle and old connections, and repeat this while there are connections."""
         self._look = None
         loop = asyncio.get_running_loop()
-        self._upkeep.look(self._connections, loop.time())
+        spared = self._lasting.connections if self._draining else set()  # their peers could not reconnect
+        self._upkeep.look(self._connections - spared, loop.time())
         if self._connections and not self._closing:
             self._look = loop.call_later(self._upkeep.interval, self._look_again)
 
@@ -421,10 +431,12 @@ class Server:
         except StatusRefusal as refusal:
             self._refuse_with(stream, StatusReply(refusal.status, str(refusal)))
         else:
-            if self._draining and _GRPC_AGENT.search(head.user_agent or ""):
+            is_lasting = self._lasting.paths and self._lasting.note_call(stream.connection, head.path)
+            is_late = self._draining and (self._closing or not is_lasting)
+            if is_late and _GRPC_AGENT.search(head.user_agent or ""):
                 stream.reset(ErrorCode.REFUSED_STREAM)
                 stream.release()
-            elif self._draining:
+            elif is_late:
                 self._refuse_with(stream, _DRAINING)
             elif head.timeout == 0.0:
                 self._refuse_with(stream, StatusReply(Status.DEADLINE_EXCEEDED, "no time was given"))
@@ -604,18 +616,24 @@ class Server:
 
         If some of `grace` is left, this also waits until the clients have received their replies. The connections
         stay open until `close`.
+
+        With `raft_services`, a leader first hands over, and Raft's calls go on until `close`, so that writes finish.
         """
         grace = seconds_of(grace, "grace")
         until = asyncio.get_running_loop().time() + grace
+        for watcher in self._lasting.watchers:
+            await watcher.closing(self, grace)
+            grace = max(0.0, until - asyncio.get_running_loop().time())
         self._listeners.stop()
         await asyncio.sleep(0)  # the listeners close now, so a client that reconnects at the GOAWAY reaches a successor
         self._draining = True
-        for connection in list(self._connections):
+        for connection in self._connections - self._lasting.connections:
             connection.go_away(final=False)
         if self._reporter is not None:
             self._reporter.stop()
-        standing = [task for task, call in self._calls.items() if call._is_standing]
-        running = set(self._calls).difference(standing)
+        calls = {task: call for task, call in self._calls.items() if call.method.path not in self._lasting.paths}
+        standing = [task for task, call in calls.items() if call._is_standing]
+        running = set(calls).difference(standing)
         self._end_calls(standing)
         if running:
             _, late = await asyncio.wait(running, timeout=grace)
@@ -625,9 +643,10 @@ class Server:
             await asyncio.wait(tasks, timeout=max(0.0, until - asyncio.get_running_loop().time()))
         self._end_calls(late)
         await self._wait_for(late | self._cancel_service_tasks())
-        for connection in list(self._connections):
+        for connection in self._connections - self._lasting.connections:
             connection.go_away(final=True)
-        await asyncio.gather(*[connection.wait_delivered(until) for connection in self._connections])
+        awaited = self._connections - self._lasting.exclusive_connections()
+        await asyncio.gather(*[connection.wait_delivered(until) for connection in awaited])
         return DrainResult(len(running) - len(late), len(late))
 
     def _service_tasks(self) -> set[asyncio.Task[None]]:
@@ -661,6 +680,10 @@ class Server:
             self._expiry.stop()
         for connection in list(self._connections):
             connection.close("the server was closed")
+        for connection in self._lasting.exclusive_connections():
+            connection.abort()  # TLS would wait for the peer's goodbye
+        for watcher in self._lasting.watchers:
+            watcher.closed(self)
         self._closed.set()
 
     async def wait_closed(self) -> None:

@@ -25,6 +25,7 @@ from orbit_lite.raft.trust import check_receiver, check_sender, is_news, reporte
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, Unimplemented, current_call
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import split_address
+from orbit_lite.rpc.server._lasting import LastingService
 from orbit_lite.rpc.server._on_grpclib import for_both_servers
 from orbit_lite.rpc.server.routes import checked_services
 from orbit_lite.rpc.tls import TlsLike
@@ -50,6 +51,7 @@ def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_
     """Return the gRPC services of a Raft node.
 
     Serve them with orbit-lite's `Server`. They also work with grpclib's server, but are slower there.
+    When a `Server` drains, a leader hands over, and these services go on, so that the running writes can finish.
 
     Args:
         require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then
@@ -57,7 +59,10 @@ def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_
         voters_only: the names of state machines that take proposals only from peers with the role `voter`.
     """
     gate = _Gate(node, require_identity=require_identity)
-    return [_ConsensusService(gate), _PeerService(gate, voters_only)]
+    services: list[LastingService] = [_ConsensusService(gate), _PeerService(gate, voters_only)]
+    for service in services:
+        service._port_watcher = getattr(node, "_ports", None)
+    return services
 
 
 class _Gate:
@@ -181,7 +186,7 @@ class _Gate:
             _log.error("%s refuses Raft requests from %s: %s", self.node.node_id, host, error)
 
 
-class _ConsensusService(consensus.RaftConsensusBase):
+class _ConsensusService(consensus.RaftConsensusBase, LastingService):
     def __init__(self, gate: _Gate) -> None:
         self._gate = gate
 
@@ -202,7 +207,7 @@ class _ConsensusService(consensus.RaftConsensusBase):
         return AppendEntriesResponseConverter.to_proto(await self._gate.ask(request, request.leader_id))
 
 
-class _PeerService(ClosingService, lite.RaftPeerBase):
+class _PeerService(ClosingService, lite.RaftPeerBase, LastingService):
     def __init__(self, gate: _Gate, voters_only: Container[str]) -> None:
         self._voters_only = voters_only
         self._gate = gate

@@ -86,7 +86,7 @@ async def run(options: argparse.Namespace, machine: StateMachine, services: Serv
                 await consensus.start(transport)
                 await ending.wait()
             finally:
-                await consensus.stop()
+                await consensus.stop(hand_over=False)
                 await transport.close()
 
 

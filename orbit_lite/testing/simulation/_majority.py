@@ -159,7 +159,7 @@ class _Member:
 
     async def restart(self, transport: _Transport) -> None:
         """Start a new node on the same store, which applies the whole log again."""
-        await self.node.stop()
+        await self.node.stop(hand_over=False)
         self.applied.clear()
         self.node = self._new_node()
         await self.start(transport)

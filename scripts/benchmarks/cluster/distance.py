@@ -85,7 +85,7 @@ class OrbitMembers:
             transport = GrpcRaftTransport(node_id, addresses)
             stack.push_async_callback(transport.close)
             await node.start(transport)
-            stack.push_async_callback(node.stop)
+            stack.push_async_callback(node.stop, hand_over=False)
             server = await start_raft_server(node, f"{HOST}:0", services=[PutService(node)])
             stack.push_async_callback(server.close)
             self._relays[member].target = int(server.address.rpartition(":")[2])

@@ -69,7 +69,7 @@ class Machine:
     async def stop(self):
         if self.is_up:
             self.is_up = False
-            await self.node.stop()
+            await self.node.stop(hand_over=False)
         await self._cleanup.aclose()
 
 

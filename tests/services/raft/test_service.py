@@ -443,7 +443,7 @@ class Member3:
         await self.node.start(self.transport)
 
     async def stop(self) -> None:
-        await self.node.stop()
+        await self.node.stop(hand_over=False)
         if self.transport is not None:
             await self.transport.close()
         if self.server is not None:

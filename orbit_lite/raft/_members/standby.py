@@ -1,0 +1,77 @@
+"""Keeps the connections to the other members open before they are needed.
+
+A draining member has closed its port, and serves Raft only on open connections. Without these, a new leader could not
+tell it of commits, and a follower could not forward to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from typing import Any, Protocol, runtime_checkable
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import NodeId
+from orbit_lite.raft.core.node import RaftCore
+
+__all__ = ["Standby", "StandbyTransport"]
+
+#: Delays between the dials of a member that cannot be reached. The next member of a deploy may drain a second later.
+_REDIAL = Backoff(0.1, 0.5)
+
+
+@runtime_checkable
+class StandbyTransport(Protocol):
+    """A transport with connections, which it can open ahead of its requests."""
+
+    async def _stand_by(self, target: NodeId) -> None:
+        """Open the missing connections for votes, entries and proposals to `target`. Raises OrbitError."""
+        ...
+
+
+@dataclass(eq=False, repr=False)
+class Standby:
+    """Keeps a voter connected to all members, and a learner to all voters.
+
+    Each member is dialled in a task of its own, so that a silent member delays no other.
+
+    Attributes:
+        is_wanted: returns whether connections should be open now.
+    """
+
+    core: RaftCore
+    transport: StandbyTransport
+    spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]
+    is_wanted: Callable[[], bool]
+    _tasks: dict[NodeId, asyncio.Task[None]] = field(default_factory=dict)
+
+    async def run(self) -> None:
+        """Follow the members until this is cancelled."""
+        while True:
+            for node_id in self._targets():
+                if node_id not in self._tasks:
+                    self._tasks[node_id] = self.spawn(self._keep(node_id))
+            await asyncio.sleep(self.core.config.heartbeat_interval)
+
+    def _targets(self) -> frozenset[NodeId]:
+        configuration, own_id = self.core.configuration, self.core.node_id
+        if not self.is_wanted() or configuration.member(own_id) is None:
+            return frozenset()
+        if own_id in configuration.voters:
+            return (configuration.voters | configuration.learners) - {own_id}
+        return configuration.voters
+
+    async def _keep(self, node_id: NodeId) -> None:
+        failures = 0
+        while node_id in self._targets():
+            try:
+                await self.transport._stand_by(node_id)
+            except OrbitError:
+                failures += 1
+                await asyncio.sleep(_REDIAL.after(failures, 0.5))
+            else:
+                failures = 0
+                await asyncio.sleep(self.core.config.heartbeat_interval)
+        del self._tasks[node_id]

@@ -1,0 +1,35 @@
+"""Connects a link's lanes before their first request. `orbit_lite.raft._members.standby` says when, and why."""
+
+from __future__ import annotations
+
+from orbit_lite.errors import OrbitError
+from orbit_lite.raft import RaftConsensus
+from orbit_lite.raft.trust import check_founding, check_peer
+from orbit_lite.services.raft.links import _WHO, Lane, PeerLink, Purpose
+
+__all__ = ["stand_by"]
+
+
+async def stand_by(link: PeerLink, us: RaftConsensus) -> None:
+    """Connect the lanes that an election and its first writes need, unless they are in use. Raises OrbitError.
+
+    One call on each connection shows the peer's server that the connection is Raft's, so that a drain keeps it. The
+    answer earns no trust, and saves no store: a lane's first request still checks the peer's identity.
+    """
+    for purpose in Purpose.CONSENSUS, Purpose.ENTRIES, Purpose.CLIENTS:
+        lane = link._lane(purpose)
+        if lane.channel.is_connected or _is_in_use(lane):
+            continue
+        await lane.channel.connect()
+        try:
+            said = await link._told(lane.channel.unary_unary(*_WHO))
+            check_peer(said, us.cluster_id, link.node_id, us.store.peers().get(link.node_id))
+            check_founding(link.node_id, said.founding, us.founding)
+        except OrbitError:
+            if not _is_in_use(lane) and not lane.is_identified:  # or else a request has taken the lane meanwhile
+                link._drop(lane)
+            raise
+
+
+def _is_in_use(lane: Lane) -> bool:
+    return lane.open_requests > 0 or lane.is_carrying

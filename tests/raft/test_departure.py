@@ -1,0 +1,337 @@
+"""The hand-over at a stop and at a drain, in virtual time. tests/laws/members/test_deploy.py has real servers."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from orbit_lite import ConfigurationError, NodeId, RaftConsensus
+from orbit_lite.errors import Executed
+from orbit_lite.raft import NotLeader, RaftConfig, TransferFailed
+from orbit_lite.storage import MemoryLogStore
+from orbit_lite.testing.clock import virtual_time
+from orbit_lite.testing.network import MemoryNetwork
+from tests.laws.members.deployment import Journal
+
+pytestmark = pytest.mark.pypy
+
+
+class Network(MemoryNetwork):
+    """Requests to a member in `frozen` get no answer."""
+
+    frozen = ()
+
+    async def carry(self, source, target, ask):
+        if source in self.frozen or target in self.frozen:
+            await asyncio.Event().wait()
+        return await super().carry(source, target, ask)
+
+
+@asynccontextmanager
+async def cluster(names="abc", delay=0.001, config=None):
+    """Yield the network, the leader, and then the followers."""
+    network, ids = Network(delay=delay), [NodeId(name) for name in names]
+    nodes = [RaftConsensus(name, ids, config, store=MemoryLogStore(), machines={"log": Journal()}) for name in ids]
+    try:
+        for node in nodes:
+            await network.start(node)
+        for node in nodes:
+            await node.propose("log", b"first")
+        await asyncio.sleep(2)
+        yield network, *sorted(nodes, key=lambda node: not node.is_leader())
+    finally:
+        for node in nodes:
+            await network.stop(node)
+        await asyncio.sleep(1)
+
+
+async def seconds_for(work):
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    await work
+    return clock() - began
+
+
+def drain(node, grace=20):
+    """Do what a `Server` does before it closes its port."""
+    return node._ports.closing(object(), grace)
+
+
+# ---------------------------------------------------------------- stop
+
+
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+@virtual_time
+async def test_a_leader_that_stops_finishes_its_proposals_and_leaves_a_successor(names):
+    async with cluster(names) as (_, leader, follower, *_):
+        under_way = asyncio.gather(*(leader.propose("log", b"x") for _ in range(10)))
+        await asyncio.sleep(0)
+
+        assert await seconds_for(leader.stop()) < 0.05
+
+        assert await under_way == [b"x"] * 10
+        assert await seconds_for(follower.propose("log", b"y")) < 0.05
+
+
+@pytest.mark.parametrize("how", ["argument", "test helper", "cancelled block"])
+@virtual_time
+async def test_a_stop_without_a_hand_over_is_like_a_crash(how):
+    async def block():
+        async with leader:
+            asyncio.current_task().cancel()
+            await asyncio.sleep(1)
+
+    async with cluster() as (network, leader, follower, _):
+        ways = {"argument": lambda: leader.stop(hand_over=False), "test helper": lambda: network.stop(leader)}
+
+        assert await seconds_for(asyncio.gather(ways.get(how, block)(), return_exceptions=True)) == 0
+
+        assert not leader.is_running
+        assert await seconds_for(follower.propose("log", b"y")) > 0.8
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+@virtual_time
+async def test_a_node_takes_no_proposals_once_its_stop_has_begun(is_frozen):
+    async with cluster() as (network, leader, follower, other):
+        network.frozen = (follower.node_id, other.node_id) if is_frozen else ()
+        last_index = leader.core.last_index
+        stopping = asyncio.create_task(leader.stop())
+        await asyncio.sleep(0)
+
+        with pytest.raises(NotLeader, match="stops") as refusal:
+            await leader.propose("log", b"late")
+        with pytest.raises(NotLeader, match="stops"):
+            await leader.propose_forwarded([], follower.node_id)
+
+        assert refusal.value.executed is Executed.NO
+        assert leader.is_running
+        assert leader.core.last_index == last_index
+        await stopping
+
+
+@pytest.mark.parametrize("pause", [0, 0.01, 0.5])
+@virtual_time
+async def test_a_leader_does_not_wait_for_followers_that_have_stopped(pause):
+    async with cluster() as (network, leader, *followers):
+        for follower in followers:
+            await network.stop(follower)
+        await asyncio.sleep(pause)
+
+        assert await seconds_for(leader.stop()) < 0.02
+
+
+@pytest.mark.parametrize("grace", [None, 0, 0.2, 20])
+@virtual_time
+async def test_frozen_followers_cost_a_drain_and_a_stop_half_a_second_together(grace):
+    async with cluster() as (network, leader, *followers):
+        network.frozen = [follower.node_id for follower in followers]
+        await asyncio.sleep(0.01)
+
+        draining = 0 if grace is None else await seconds_for(drain(leader, grace))
+        stopping = await seconds_for(leader.stop())
+
+        assert draining <= (grace or 0) + 1e-6
+        assert 0.3 < draining + stopping < 0.5
+
+
+@pytest.mark.parametrize("frozen", [0, 1])
+@virtual_time
+async def test_one_frozen_follower_does_not_delay_the_hand_over(frozen):
+    async with cluster("abcde") as (network, leader, *followers):
+        network.frozen = [followers.pop(frozen).node_id]
+
+        await leader.stop()
+
+        assert await seconds_for(followers[0].propose("log", b"x")) < 0.05
+
+
+@pytest.mark.parametrize("how", ["cancellation", "second stop"])
+@virtual_time
+async def test_a_hand_over_can_be_cut_short_and_the_node_still_stops(how):
+    async with cluster() as (network, leader, *followers):
+        network.frozen = [follower.node_id for follower in followers]
+        stopping = asyncio.create_task(leader.stop())
+        await asyncio.sleep(0.1)
+
+        if how == "cancellation":
+            stopping.cancel()
+        else:
+            await leader.stop(hand_over=False)
+
+        assert await seconds_for(asyncio.wait([stopping])) == 0
+        assert stopping.cancelled() == (how == "cancellation")
+        assert not leader.is_running
+
+
+@virtual_time
+async def test_two_stops_share_one_hand_over():
+    async with cluster() as (_, leader, follower, _):
+        await asyncio.gather(leader.stop(), leader.stop())
+
+        assert await seconds_for(follower.propose("log", b"x")) < 0.05
+
+
+@virtual_time
+async def test_a_stop_cancels_the_leaders_work_before_it_refuses_its_proposals():
+    async def work(_):
+        while True:
+            await leader.propose("log", b"x")
+
+    async with cluster() as (_, leader, *_):
+        working = asyncio.create_task(leader.while_leading(work))
+        await asyncio.sleep(0.1)
+
+        await leader.stop()
+
+        assert await working is None
+
+
+@virtual_time
+async def test_a_successor_that_stops_during_its_election_hands_over_in_turn():
+    async with cluster("abcde") as (_, leader, *followers):
+        stopping = asyncio.create_task(leader.stop())
+        while not (chosen := [node for node in followers if node.core.is_transfer_target]):  # noqa: ASYNC110
+            await asyncio.sleep(0.0005)
+        followers.remove(chosen[0])
+
+        await asyncio.gather(stopping, chosen[0].stop())
+
+        assert await seconds_for(followers[0].propose("log", b"x")) < 0.05
+
+
+# ---------------------------------------------------------------- drain
+
+
+@pytest.mark.parametrize("staying", range(4))
+@pytest.mark.parametrize("how", [drain, RaftConsensus.stop, RaftConsensus.transfer_leadership])
+@virtual_time
+async def test_the_leadership_goes_to_the_only_voter_that_does_not_drain(how, staying):
+    async with cluster("abcde") as (_, leader, *followers):
+        successor = followers.pop(staying)
+        for follower in followers:
+            await drain(follower)
+
+        await how(leader)
+        await asyncio.sleep(0.01)
+
+        assert successor.is_leader()
+
+
+@virtual_time
+async def test_a_draining_voter_refuses_the_leadership_until_a_server_listens_for_it_again():
+    async with cluster() as (_, leader, follower, _):
+        await drain(follower)
+        for _ in range(2):
+            with pytest.raises(TransferFailed):
+                await leader.transfer_leadership(follower.node_id)
+
+        follower._ports.opened(object())
+
+        assert await leader.transfer_leadership(follower.node_id) == follower.node_id
+        await asyncio.sleep(5)
+        assert follower.is_leader()
+
+
+@virtual_time
+async def test_a_node_drains_only_with_the_last_of_its_servers():
+    async with cluster() as (_, leader, *_):
+        for server in "first", "second", "third":
+            leader._ports.opened(server)
+        leader._ports.closed("first")
+
+        await leader._ports.closing("second", 20)
+        assert leader.is_leader()
+
+        await leader._ports.closing("third", 20)
+        assert not leader.is_leader()
+
+
+@pytest.mark.parametrize("lease_reads", [False, True])
+@virtual_time
+async def test_a_draining_voter_takes_over_from_a_leader_that_stops_and_has_no_other_successor(lease_reads):
+    async with cluster(config=RaftConfig(lease_reads=lease_reads)) as (_, leader, *followers):
+        for node in *followers, leader:
+            await drain(node)
+        assert leader.is_leader()
+        await leader.propose("log", b"x")
+
+        await leader.stop()
+
+        assert await seconds_for(followers[0].propose("log", b"y")) < 0.1
+
+
+@pytest.mark.parametrize("staying", range(4))
+@virtual_time
+async def test_after_a_crash_draining_voters_let_another_voter_campaign_first(staying):
+    async with cluster("abcde") as (network, leader, *followers):
+        successor, elected = followers.pop(staying), []
+        successor.on_leader_elected(elected.append)
+        for follower in followers:
+            await drain(follower)
+
+        await network.stop(leader)
+        await asyncio.sleep(10)
+
+        assert elected == [successor.node_id]
+
+
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+@virtual_time
+async def test_a_draining_voter_that_alone_can_win_leads_until_another_has_caught_up(names):
+    async with cluster(names) as (network, leader, draining, *others):
+        await drain(draining)
+        lagging, witnesses = others[: len(names) // 2], others[len(names) // 2 :]
+        network.isolate(*(node.node_id for node in lagging))
+        await draining.propose("log", b"x")
+        for node in leader, *witnesses:
+            await network.stop(node)
+        network.heal()
+
+        assert await seconds_for(draining.propose("log", b"y")) < (2.2 if names == "abc" else 4.2)
+
+        await asyncio.sleep(1.1)
+        assert any(node.is_leader() for node in lagging)
+
+
+# ---------------------------------------------------------------- what a planned stop must not cost a healthy member
+
+
+@virtual_time
+async def test_a_new_clients_command_on_a_follower_is_as_quick_as_any_other():
+    async with cluster(delay=0.05) as (_, _, follower, _):
+        usual = await seconds_for(follower.propose("log", b"x"))
+        await asyncio.sleep(2)
+
+        assert await seconds_for(follower.propose("log", b"x", client="new", seq=1)) < 1.2 * usual
+
+
+@virtual_time
+async def test_a_followers_proposals_are_applied_in_the_order_of_the_calls():
+    async with cluster(delay=0.05) as (_, _, follower, _):
+        commands, calls = [b"%d" % number for number in range(100)], []
+        for seq, command in enumerate(commands, 1):
+            client = "feed" if seq % 10 else f"new-{seq}"
+            calls.append(asyncio.create_task(follower.propose("log", command, client=client, seq=seq)))
+            await asyncio.sleep(0.002)
+        await asyncio.gather(*calls)
+
+        entries = follower.core.log.slice(follower.core.commit - 99, follower.core.commit)
+        assert [entry.command.data for entry in entries] == commands
+
+
+@virtual_time
+async def test_a_member_without_a_leader_names_a_wrong_machine_at_once_and_counts_a_failure():
+    async with cluster() as (network, _, follower, _):
+        network.isolate(follower.node_id)
+        await asyncio.sleep(5)
+        for machine, version in ("lgo", 1), ("log", 7):
+            with pytest.raises(ConfigurationError):
+                await asyncio.wait_for(follower.propose(machine, b"x", client=machine, seq=1, version=version), 0.01)
+        failed = follower.metrics.proposals_failed
+
+        with pytest.raises(NotLeader) as refusal:
+            await follower.propose("log", b"x", client="new", seq=1)
+
+        assert refusal.value.executed is Executed.NO
+        assert follower.metrics.proposals_failed == failed + 1
