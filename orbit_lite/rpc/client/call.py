@@ -725,11 +725,15 @@ class ClientCall(Generic[Q, R]):
         if not interceptors:
             return
         original = self._metadata
+        around = AsyncExitStack()
         try:
-            async with AsyncExitStack() as around:
+            try:
                 for interceptor in interceptors:
                     await around.enter_async_context(interceptor(self))
-                self._around = around.pop_all()
+                self._around = around
+            except BaseException:
+                async with around:  # only now, since leaving an empty stack would slow down every call
+                    raise
         except BaseException:
             self._stream.end_with(Cancelled("an interceptor has ended the call"))
             raise

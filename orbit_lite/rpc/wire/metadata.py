@@ -83,7 +83,7 @@ class Metadata:
         self._headers: Headers | None = None  # kept after the first `encode`, since many calls share one Metadata
         if type(metadata) is not list and isinstance(metadata, Mapping):  # asking an abstract class takes long
             metadata = metadata.items()
-        self._pairs: tuple[tuple[str, Value], ...] = tuple(metadata or ())  # type: ignore[arg-type]  # no mapping
+        self._pairs: tuple[tuple[str, Value], ...] = tuple(metadata or ())
 
     @staticmethod
     def _is_reserved(name: str) -> bool:

@@ -133,7 +133,8 @@ class OrbitServer(BenchServer):
                 return with_total(order)
 
             async def show_metadata(self, order: Any) -> Any:
-                return shop.Order(labels=dict(current_call().metadata.items()))
+                call: Any = current_call()
+                return shop.Order(labels=dict(call.metadata.items()))
 
         context = None
         if "tls" in HAS:
@@ -141,7 +142,7 @@ class OrbitServer(BenchServer):
             context.load_cert_chain(FILES / "server.pem", FILES / "server.key")
         self.server = Server([Shop()], interceptors=INTERCEPTORS)
         await self.server.start(HOST, 0, ssl=context)
-        return self.server.port
+        return self.server.port or 0
 
     async def stop(self) -> None:
         self.server.close()
