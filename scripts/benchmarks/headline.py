@@ -18,13 +18,13 @@ _TYPICAL = "typical gRPC calls/s, 16 in flight"
 _STREAM = "messages/s on a two-way stream"
 _DURABLE = "durable calls/s on one node, 64 in flight"
 #: Each ratio's case and peer.
-RATIOS = ((_TINY, REFERENCE), (_TYPICAL, REFERENCE), (_TYPICAL, "grpclib"), (_STREAM, REFERENCE), (_DURABLE, POSTGRES))
+RATIOS = ((_TINY, REFERENCE), (_TYPICAL, "grpclib"), (_STREAM, REFERENCE), (_DURABLE, POSTGRES))
 
 
 def headline(run: Run) -> Iterator[Step]:
     contenders = run.of_kind(OURS, REFERENCE)
     yield from unary.measured(run, SCENARIO, _TINY, "tiny", 1, contenders=contenders)
-    yield from unary.measured(run, SCENARIO, _TYPICAL, "typical", 16, contenders=[*run.of_kind("grpclib"), *contenders])
+    yield from unary.measured(run, SCENARIO, _TYPICAL, "typical", 16, contenders=run.of_kind("grpclib", OURS))
     for repeat, contender in run.interleaved(contenders):
         yield f"{SCENARIO}: {_STREAM}", partial(stream.measure, run, contender, repeat, SCENARIO, _STREAM)
     if not missing():

@@ -120,7 +120,6 @@ TABLES = {
     ),
     COSTS: (Figure("", costs.SCENARIO, costs.case(costs.APIS[0], costs.SIZED[0], costs.SMALL), "cpu_us"),),
     "overhead": (
-        Figure("tiny calls/s with mutual TLS", "tls", tls.CALLS, peers=(REFERENCE,)),
         Figure("full TLS handshakes/s", "tls", tls.WHOLE, peers=(REFERENCE,)),
         _against("tiny calls/s with metrics ÷ without", "telemetry", telemetry.METRICS, telemetry.OFF),
         _against("tiny calls/s with 1 % traced ÷ without", "telemetry", telemetry.TRACES, telemetry.OFF),
@@ -255,14 +254,16 @@ def _expectation_rows(results: Results, others: Sequence[str]) -> Iterator[list[
 
 
 def _ladder_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]:
-    """Yield our CPU for each rung, and grpc.aio's CPU divided by ours, also on further interpreters."""
-    headings = [f"{REFERENCE} ÷ ours", *(f"{REFERENCE} ÷ ours on {_interpreter(name)}" for name in others)]
-    yield ["each rung adds", "our CPU, µs", *headings]
-    yield ["---", *["---:"] * (1 + len(headings))]
+    """Yield our CPU for each rung, and its ratios to grpc.aio and to further interpreters."""
+    elsewhere = [f"{_interpreter(name)} ÷ CPython" for name in others]
+    yield ["each rung adds", "our CPU, µs", f"{REFERENCE} ÷ ours", "range", *elsewhere]
+    yield ["---", *["---:"] * (3 + len(others))]
     for case in ladder.RUNGS.values():
         ours = Spread.of(results.get(ladder.SCENARIO, case, OURS, "cpu_us"))
-        ratios = (results.ratio(ladder.SCENARIO, case, "cpu_us", REFERENCE, name) for name in (OURS, *others))
-        cells = ("" if ratio is None else _with_range(ratio) for ratio in ratios)
+        lead = results.ratio(ladder.SCENARIO, case, "cpu_us", REFERENCE, OURS)
+        cells = ["", ""] if lead is None else [_rounded(lead.median), f"{_rounded(lead.low)}–{_rounded(lead.high)}"]
+        ratios = (results.ratio(ladder.SCENARIO, case, "cpu_us", name, OURS) for name in others)
+        cells += ["" if ratio is None else _with_range(ratio) for ratio in ratios]
         yield [_judged(case, results, ladder.SCENARIO, case), _rounded(ours.median), *cells]
 
 

@@ -31,7 +31,7 @@ from benchmarks.actors import (
 )
 from benchmarks.cluster import containers, raft, raft_side
 from benchmarks.load import open_loop, turns
-from benchmarks.network import cost_chart, costs, failed_calls, failed_calls_side, foreign, pythons
+from benchmarks.network import cost_chart, costs, failed_calls, failed_calls_side, foreign, ladder, pythons
 from benchmarks.operations import data
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, environment, halves
@@ -533,6 +533,7 @@ def test_the_figures_of_the_readme_are_those_of_the_page() -> None:
 
     page = re.sub(r"\d(?:[\d,]*\d)?(?:\.\d+)?", two_digits, PAGE.read_text("utf-8"))
     readme = (PAGE.parents[2] / "README.md").read_text("utf-8").partition("## Speed")[2].partition("\n## ")[0]
+    page = page.replace(ladder.RUNGS["retries"], "production gRPC calls per CPU second ÷ grpc.aio")
     measured = [{cell.strip() for cell in line.split("|")} for line in page.splitlines()]
     _, _, *rows = (line for line in readme.splitlines() if line.startswith("|"))
     assert rows
@@ -563,11 +564,11 @@ def test_a_caption_names_a_quick_run_and_a_busy_machine():
 
 def test_noise_is_judged_row_by_row():
     run = Run((Contender(OURS, OURS),))
-    quiet, disturbed, wide = (case for case, peer in headline.RATIOS if peer == "grpc.aio")
+    (quiet, _), (wide, _), (disturbed, _) = headline.RATIOS[:3]
     for case, rates, others in ((quiet, (30, 40), 0.0), (disturbed, (30, 40), 0.5), (wide, (8, 22), 0.0)):
         for rate in rates:
             run.results.add("headline", case, OURS, {"calls_per_s": rate, "others": 0.0})
-            run.results.add("headline", case, "grpc.aio", {"calls_per_s": 10, "others": others})
+            run.results.add("headline", case, dict(headline.RATIOS)[case], {"calls_per_s": 10, "others": others})
     table = summary.renewed("<!-- scripts/bench writes headline -->\n<!-- to here -->", run, "")
     assert [line for line in table.splitlines() if "÷" in line] == [
         f"| {quiet} ÷ grpc.aio | 3.5 | 3–4 |",
