@@ -38,6 +38,7 @@ from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import NOTHING, Metadata, MetadataLike
 from orbit_lite.telemetry.metrics import Sample
+from orbit_lite.telemetry.tracing import moment
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -247,7 +248,10 @@ class ConnectionPool:
                     attempts.avoid(known.endpoint, channel.last)
                 raise
 
-        return await attempts.run(attempt_in_time)
+        running = attempts.run(attempt_in_time)
+        if self.tracing is not None and moment() is None:  # otherwise the caller's span joins the attempts
+            running = self.tracing._in_one_trace(running, method[1:] or "pool.call", {})
+        return await running
 
     @cached_property
     def _eager_policy(self) -> RetryPolicy:

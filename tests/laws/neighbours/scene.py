@@ -9,6 +9,7 @@ from functools import partial
 
 import betterproto
 import grpclib.client
+import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 
@@ -66,8 +67,7 @@ class Echo(AsyncExitStack):
         self.address = f"{HOST}:{self.port}"
 
     async def start_web(self, **options):
-        import uvicorn
-
+        uvicorn = pytest.importorskip("uvicorn")
         config = uvicorn.Config(rpc.AsgiServer([self], **options), HOST, 0, log_config=None, ws="none")
         config.load()
         self.server = web = uvicorn.Server(config)
@@ -240,5 +240,9 @@ def kinds_of(client):
 
 
 def cells(clients):
-    """Return each pair of a client and a stub that it takes."""
-    return [(client, stub) for client in clients for stub in (["ours"] if client in WITH_OWN_STUBS else STUBS)]
+    """Return each pair of a client and a stub that it takes. Most stubs use `request` alike, so they are `slow`."""
+    return [
+        pytest.param(client, stub, marks=[] if stub in ("ours", "betterproto") else [pytest.mark.slow])
+        for client in clients
+        for stub in (["ours"] if client in WITH_OWN_STUBS else STUBS)
+    ]

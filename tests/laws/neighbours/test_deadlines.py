@@ -91,6 +91,7 @@ async def test_an_upload_with_grpclibs_listeners_ends_at_its_deadline(echo):
     await check_cut(echo, call, "stream_unary", Source())
 
 
+@pytest.mark.usefixtures("idle_time")
 @pytest.mark.parametrize("refuses", [False, True])
 async def test_an_answer_that_came_before_the_deadline_counts(echo, refuses):
     async def answer_at_once(call):

@@ -142,7 +142,7 @@ class BalancedChannel:
         if len(self._plans) >= _PLANS:
             self._plans.clear()
         retry = RetryRules(path, self._policy, budget, is_idempotent, rules.retry)
-        plan = self._plans[path] = Plan(self._group, rules, retry, is_traced=self.pool.tracing is not None)
+        plan = self._plans[path] = Plan(self._group, rules, retry, self.pool.tracing)
         return plan
 
     async def pick(self) -> PooledChannel:

@@ -17,7 +17,7 @@ from orbit_lite.rpc.client.balance.hedging import hedge
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.rules import Hedging, MethodRules
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
-from orbit_lite.telemetry.tracing import moment, span
+from orbit_lite.rpc.tracing import CallTracing
 
 __all__ = ["Course", "Plan"]
 
@@ -30,7 +30,7 @@ class Plan(NamedTuple):
     group: EndpointGroup
     rules: MethodRules
     retry: RetryRules
-    is_traced: bool
+    tracing: CallTracing | None
 
 
 class Course(Attempts[PooledChannel]):
@@ -122,7 +122,9 @@ class Course(Attempts[PooledChannel]):
         """
         hedging = self.plan.rules.hedging
         work = self.run(attempt) if hedging is None else self._hedge(hedging, attempt)
-        return self._in_span(work) if self.plan.is_traced and moment() is not None else work
+        if self.plan.tracing is None:
+            return work
+        return self.plan.tracing._in_one_trace(work, self.rules.path[1:], {"grpc.target": self.plan.group.name})
 
     async def _hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
         """Run a hedged call, and return its result.
@@ -152,11 +154,6 @@ class Course(Attempts[PooledChannel]):
         except OrbitError as error:
             self.complete(error)
             raise
-
-    async def _in_span(self, work: Awaitable[T]) -> T:
-        """Await `work` in a tracing span, which becomes the parent of the spans of all attempts."""
-        with span(self.rules.path[1:], {"grpc.target": self.plan.group.name}):
-            return await work
 
 
 async def _itself(channel: PooledChannel) -> PooledChannel:
