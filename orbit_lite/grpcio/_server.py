@@ -42,6 +42,15 @@ class Details(namedtuple("Fields", "method invocation_metadata"), api.HandlerCal
     pass
 
 
+class _BindError(RuntimeError, OSError):
+    """grpcio's error for an unavailable address. As from our other servers, it is also an OSError with its `errno`."""
+
+    __str__ = RuntimeError.__str__
+
+
+_BindError.__name__ = RuntimeError.__name__  # for logs, and for programs that compare it
+
+
 def _config_of(options: Options) -> ServerConfig:
     interval = options.seconds("http2.min_ping_interval_without_data_ms", 300_000, 0.0, 7200.0)
     http2 = options.http2(
@@ -125,7 +134,12 @@ class BaseServer:
         except (OSError, ValueError, OverflowError) as error:
             for one in bound:
                 one.close()
-            raise RuntimeError(f"Failed to bind to address {address}: {error}") from error
+            problem = f"Failed to bind to address {address}: {error}"
+            if not isinstance(error, OSError):
+                raise RuntimeError(problem) from error
+            failure = _BindError(problem)
+            failure.errno = error.errno
+            raise failure from error
         self._ports += [(one, tls) for one in bound]
         return int(names[0][1])
 

@@ -26,6 +26,25 @@ _NEAR = 20
 _log = logging.getLogger("orbit_lite.rpc")
 
 
+class ListenError(IoError, OSError):
+    """An IoError that is also an OSError, so that programs for asyncio and grpclib catch it and read its `errno`."""
+
+    @classmethod
+    def of(cls, error: OSError, where: str, hint: str = "") -> ListenError:
+        """Return the error for an address at which the system has refused to listen."""
+        failure = cls(f"cannot listen on {where}: {error.strerror or error}{hint}")
+        failure.errno = error.errno
+        failure.strerror = error.strerror
+        return failure
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        make, arguments, state = super().__reduce__()
+        return make, arguments, {**state, "errno": self.errno, "strerror": self.strerror}
+
+
+ListenError.__name__ = IoError.__name__  # for logs, and for programs that compare it
+
+
 def listen_near(host: str, port: int) -> socket.socket:
     """Return a socket that listens on `port` or, if that is taken, on the next higher free port. Raises IoError.
 
@@ -51,7 +70,7 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
         return keep_from_children(bound_socket(*_address_of(host, port), backlog=BACKLOG))
     except OSError as error:
         hint = f"; another process has it, choose a port with {option}" if is_port_taken(error) else ""
-        raise IoError(f"cannot listen on {host}:{port}: {error.strerror or error}{hint}") from error
+        raise ListenError.of(error, f"{host}:{port}", hint) from error
 
 
 def bind_for_workers(host: str | None, port: int) -> socket.socket:
@@ -68,7 +87,7 @@ def bind_for_workers(host: str | None, port: int) -> socket.socket:
         is_shared = has_listener(family, address)
         reserved = bound_socket(family, address, reuse_port=True)
     except OSError as error:
-        raise IoError(f"cannot listen on {host or '*'}:{port}: {error.strerror or error}") from error
+        raise ListenError.of(error, f"{host or '*'}:{port}") from error
     if is_shared:
         _log.warning("another program serves port %d, too: it gets some of the connections until it stops", port)
     return reserved

@@ -20,6 +20,7 @@ from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
 from orbit_lite.rpc.link.sockets import disconnect
+from orbit_lite.rpc.server._binding import ListenError
 from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
 __all__ = ["Listeners", "most_files"]
@@ -153,8 +154,7 @@ class Listeners:
                     for bound in unserved:
                         bound.close()
         except OSError as error:
-            where = path or f"{host or '*'}:{port}"
-            raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error
+            raise ListenError.of(error, path or f"{host or '*'}:{port}") from error
         except NotImplementedError:  # Windows
             raise IoError(f"cannot listen on {path}: this system has no Unix sockets: use HOST:PORT") from None
 
