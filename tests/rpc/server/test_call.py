@@ -13,7 +13,7 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality
 from grpclib.const import Status as GrpclibStatus
 
-from orbit_lite.errors import SerializationError, Status
+from orbit_lite.errors import Executed, SerializationError, Status
 from orbit_lite.rpc import (
     Aborted,
     Cancelled,
@@ -22,7 +22,9 @@ from orbit_lite.rpc import (
     MetadataError,
     NotFound,
     OutOfRange,
+    ResourceExhausted,
     RpcError,
+    ServerConfig,
     StatusDetail,
     current_call,
     deadline_scope,
@@ -433,3 +435,29 @@ async def test_the_sizes_of_a_long_stream_are_counted_in_bounded_memory(serve: S
             pass
     assert unsorted[0] < BATCH + 2 * BURST
     assert stats.requests.count + stats.replies.count == len(many) + 1
+
+
+@pytest.mark.parametrize(
+    ("cardinality", "texts", "executed"),
+    [(Cardinality.UNARY_UNARY, [], Executed.NO), (Cardinality.STREAM_UNARY, ["first"], Executed.MAYBE)],
+)
+async def test_an_oversized_message_proves_that_nothing_ran_only_if_it_is_the_only_request(
+    serve, cardinality, texts, executed
+):
+    async def handler(call):
+        async for message in call:
+            stored.append(message.value)  # noqa: PERF401  # the loop ends with an error
+
+    async def upload():
+        async with served.call() as call:
+            for text in texts:
+                await call.send_message(StringValue(text))
+            await call.send_message(StringValue("x" * 200), end=True)
+            await call.recv_message()
+
+    stored = []
+    served = await serve(handler, cardinality, server_config=ServerConfig(max_message_size=100))
+    with pytest.raises(ResourceExhausted) as raised:
+        await upload()
+    assert stored == texts
+    assert raised.value.executed is executed

@@ -61,6 +61,14 @@ def test_old_ones_are_retired_within_a_tenth_of_their_age_and_closed_after_their
     assert all(kept.ended[-1].endswith("the grace after it have passed") for kept in busy)
 
 
+@pytest.mark.parametrize(("grace", "now", "is_closed"), [(50, 139, False), (50, 161, True), (None, 10_000, False)])
+def test_a_retiring_connection_is_closed_only_when_its_grace_has_passed(grace, now, is_closed):
+    upkeep = Upkeep(ServerConfig(max_connection_age=100, max_connection_age_grace=grace))
+    old = Kept(is_idle=False, is_retiring=True)
+    upkeep.look([old], now)
+    assert any("grace" in reason for reason in old.ended) == is_closed
+
+
 def test_the_oldest_idle_connection_makes_room_or_else_the_new_one_goes() -> None:
     upkeep = Upkeep(ServerConfig(max_connections=2))
     old, older, new = Kept(idle_since=2.0), Kept(idle_since=1.0), Kept(idle_since=3.0)
