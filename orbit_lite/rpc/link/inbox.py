@@ -2,6 +2,8 @@
 
 Events are handled at once, up to a limit after which other connections get their turn. Tasks that wait for received
 data run after all of it was handled, so that their answers leave together.
+
+On an overloaded server, the events of ordinary calls are held until the connection has its turn: see `_line`.
 """
 
 from __future__ import annotations
@@ -11,15 +13,17 @@ import logging
 from collections.abc import Iterable
 from typing import Protocol
 
+from orbit_lite._runtime.eager import may_start_now
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import Event
 from orbit_lite.http2.reading import FrameReader
 from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.link._line import SHORT_TURN, Ticket, first_stream_id
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
-from orbit_lite.rpc.link.settings import SHORT_TURN, ConnectionSettings
+from orbit_lite.rpc.link.settings import ConnectionSettings
 
 __all__ = ["Inbox"]
 
@@ -28,6 +32,8 @@ log = logging.getLogger("orbit_lite.rpc")
 #: Most bytes of output in `h2` while the transport is full. A peer that asks and never reads would make it grow
 #: (CVE-2019-9512, CVE-2019-9515).
 OUTPUT_LIMIT = 4 << 20
+#: Shared by the connections that have never waited in line.
+_NEVER_IN_LINE = Ticket()
 
 
 class Receiver(Protocol):
@@ -36,32 +42,51 @@ class Receiver(Protocol):
     peer: Peer
     settings: ConnectionSettings
     ended: ConnectionEnded | None
+    last_received: float
 
     def process(self, event: Event) -> None: ...
     def close(self, reason: str, code: ErrorCode) -> None: ...
     def give_up(self, reason: str) -> None: ...
     def _note_turn(self, now: float) -> None: ...
+    def _ordinary_method(self, events: list[Event]) -> str | None: ...
+    def _end_if_idle(self) -> None: ...
 
 
 class Inbox:
     """Parses the bytes that one connection receives. It also times out a peer that leaves a frame unfinished."""
 
-    __slots__ = ("_connection", "_h2", "_loop", "_more", "_outbox", "_reader", "_timer", "_woken")
+    __slots__ = ("_connection", "_loop", "_more", "_outbox", "_reader", "_ticket", "_timer", "_woken")
 
     def __init__(self, connection: Receiver, loop: asyncio.AbstractEventLoop, h2: Http2, outbox: Outbox) -> None:
         self._connection = connection
         self._loop = loop
-        self._h2 = h2
         self._outbox = outbox
         self._reader = FrameReader(h2)
         self._woken: list[Wakeup] | None = None  # an idle connection keeps no list
         self._more: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._ticket = _NEVER_IN_LINE
 
     @property
     def has_postponed(self) -> bool:
         """Whether some frames that were read wait for a later turn of the event loop."""
-        return self._reader.has_more
+        return self._reader.has_more or bool(self._ticket.held)
+
+    @property
+    def is_in_line(self) -> bool:
+        """Whether the connection waits for its turn on an overloaded server, or has that turn right now."""
+        return self._ticket.held is not None
+
+    @property
+    def due_since(self) -> float:
+        """The loop's time before which no time limit of the peer runs, since the connection was in line, unread."""
+        return self._loop.time() if self.is_in_line else self._ticket.left_at
+
+    @property
+    def last_served_id(self) -> int | None:
+        """The stream id before the first request that waits in line, for a GOAWAY. None if no request waits."""
+        first = first_stream_id(self._ticket.held or ())
+        return None if first is None else max(0, first - 2)
 
     def receive(self, data: bytes | memoryview, now: float) -> None:
         """Parse received bytes into HTTP/2 events, and pass each event to the connection.
@@ -73,7 +98,12 @@ class Inbox:
         outbox.is_reading = outbox.is_answering = True
         outbox.batch = FIRST_BATCH
         try:
-            for event in reader.receive(data, now, connection.settings.turn.requests):
+            turn = connection.settings.turn
+            if turn.line is None and self._ticket.held is None:
+                events = reader.receive(data, now, turn.requests)
+            else:
+                events = self._due_events(data, now)
+            for event in events:
                 connection.process(event)
         except Exception:  # a defect with these bytes ends only this connection
             log.exception("defect while reading from %s", connection.peer)
@@ -83,12 +113,12 @@ class Inbox:
                 self._woken, outbox.is_answering = None, len(woken) > 1  # what several tasks send is still collected
                 fire_all(woken, self._loop)
             outbox.is_reading = outbox.is_answering = False
-        if self._h2.has_output:
+        if reader.connection.has_output:
             outbox.flush()
-            if outbox.is_paused and self._h2.output_size > OUTPUT_LIMIT:
+            if outbox.is_paused and reader.connection.output_size > OUTPUT_LIMIT:
                 connection.give_up("the peer does not read what it asked for")
         if reader.has_more:
-            if self._more is None and outbox.transport is not None:
+            if self._more is None and not self.is_in_line and outbox.transport is not None:
                 outbox.transport.pause_reading()
                 self._more = self._loop.call_soon(self._receive_more)
         elif self._timer is None and reader.is_waiting:
@@ -110,21 +140,85 @@ class Inbox:
 
     def _receive_more(self) -> None:
         self._more = None
-        if self._connection.ended is None:
-            now = self._loop.time()
-            self._connection._note_turn(now)
-            for _ in range(self._connection.settings.turn.steps):
-                self.receive(b"", now)
-                if not self._reader.has_more or self._loop.time() - now >= SHORT_TURN:
-                    break
-            transport = self._outbox.transport
-            if not self._reader.has_more and transport is not None and not transport.is_closing():
-                transport.resume_reading()
+        if self._connection.ended is None and not self.is_in_line:
+            self._take_steps()
+            self._read_on()
+
+    def _take_steps(self) -> None:
+        now = self._loop.time()
+        self._connection._note_turn(now)
+        for _ in range(self._connection.settings.turn.steps):
+            self.receive(b"", now)
+            has_joined_line = bool(self._ticket.held)
+            if has_joined_line or not self._reader.has_more or self._loop.time() - now >= SHORT_TURN:
+                break
+
+    def _read_on(self) -> None:
+        transport = self._outbox.transport
+        if not self.has_postponed and transport is not None and not transport.is_closing():
+            transport.resume_reading()
 
     def read_rest(self) -> None:
         """Handle all postponed events now. The connection is ending, and these events arrived before its end."""
-        while self._reader.has_more and self._connection.ended is None:
+        while self.has_postponed and self._connection.ended is None:
+            if self.is_in_line:
+                self._ticket.has_turn = True
             self.receive(b"", self._loop.time())
+
+    # ---------------------------------------------------------------- in line
+
+    def _due_events(self, data: bytes | memoryview, now: float) -> list[Event]:
+        """On an overloaded server, return the events to handle now, and hold the others."""
+        ticket, turn = self._ticket, self._connection.settings.turn
+        if ticket.held and ticket.has_turn:
+            return ticket.take_held()
+        events = self._reader.receive(data, now, turn.requests)
+        has_failed = self._reader.connection.has_failed  # nothing may be sent any more, so the streams must end now
+        if ticket.held is not None:
+            ticket.held += events  # besides the connection's turn, TLS may pass one read on in several pieces
+            return ticket.take_held() if ticket.has_turn or has_failed else []
+        # Where handlers begin only in the loop's next turn, the line would not see how long they take.
+        if turn.line is None or has_failed or not may_start_now(self._loop):
+            return events
+        path = self._connection._ordinary_method(events)
+        if path is None or self._outbox.transport is None:
+            return events
+        self._outbox.transport.pause_reading()
+        if ticket is _NEVER_IN_LINE:
+            ticket = self._ticket = Ticket()
+        ticket.held = events
+        ticket.path = path
+        turn.line.join(self._loop, ticket, self._take_turn)
+        return []
+
+    def _take_turn(self) -> bool:
+        """Handle the held events, and what follows them. Return whether the connection stays in line."""
+        connection, ticket = self._connection, self._ticket
+        if connection.ended is not None:
+            return False
+        began = self._loop.time()
+        is_first_turn = bool(ticket.held)
+        stays = False
+        ticket.has_turn = True
+        try:
+            self._take_steps()
+            stays = self._reader.has_more and connection.settings.turn.line is not None
+        finally:  # also after a handler's SystemExit, since the loop may run again for a drain
+            ticket.has_turn = False
+            if is_first_turn:  # as without a line, the queue time of the read's other requests counts from here
+                connection.last_received = began
+            if not stays:
+                self._leave_line()
+        return stays
+
+    def _leave_line(self) -> None:
+        self._ticket.held = None
+        self._ticket.left_at = self._loop.time()
+        if self._connection.ended is None:
+            if self._reader.has_more and self._more is None:
+                self._more = self._loop.call_soon(self._receive_more)
+            self._read_on()
+            self._connection._end_if_idle()
 
     # ---------------------------------------------------------------- time
 
@@ -135,6 +229,11 @@ class Inbox:
 
     def _check_time(self) -> None:
         self._timer = None
+        config = self._reader.connection.config
+        earliest = self.due_since + min(config.settings_timeout, config.header_timeout, config.frame_timeout)
+        if self._loop.time() < earliest:  # what the peer owes may wait in the socket
+            self._timer = self._loop.call_at(earliest, self._check_time)
+            return
         for event in self._reader.handle_timer(self._loop.time()):
             self._connection.process(event)
         if self._connection.ended is None:
@@ -142,6 +241,7 @@ class Inbox:
 
     def close(self) -> None:
         """Stop handling received data: cancel the timeout for a slow peer, and any postponed handling of events."""
+        self._ticket.held = None
         for handle in (self._timer, self._more):
             if handle is not None:
                 handle.cancel()

@@ -9,11 +9,9 @@ from functools import lru_cache
 from orbit_lite.http2.fields import HeaderMemory
 from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.http2.reading import _TURN_REQUESTS
+from orbit_lite.rpc.link._line import Line
 
 __all__ = ["ConnectionSettings", "client_memory"]
-
-#: The seconds after which a connection takes no further step in its turn.
-SHORT_TURN = 0.03
 
 
 @dataclass(slots=True, eq=False)
@@ -24,19 +22,23 @@ class Turn:
 
     Attributes:
         requests: the most requests that a connection starts in one step.
+        line: while turns are short, the line in which connections wait for them.
     """
 
     requests: int = _TURN_REQUESTS
+    line: Line | None = None
 
     @property
     def steps(self) -> int:
         return _TURN_REQUESTS // self.requests
 
-    def shorten(self) -> None:
+    def shorten(self, line: Line) -> None:
         self.requests = 2
+        self.line = line
 
     def restore(self) -> None:
         self.requests = _TURN_REQUESTS
+        self.line = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

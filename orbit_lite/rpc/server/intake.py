@@ -8,10 +8,8 @@ incomplete messages. For a large message the HTTP/2 connection lends more window
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 from orbit_lite.errors import Executed
-from orbit_lite.rpc.link._carrier import Flow
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
@@ -77,9 +75,9 @@ class Intake:
         try:
             if await stream.wait(None if limit is None else self._due_since + limit):
                 return
-            flow = cast(object, stream.h2)
-            if isinstance(flow, Flow) and flow.due_since > self._due_since:
-                self._due_since = flow.due_since  # a body without a length may reach the stream only at its end
+            # The connection may have been in line, or an HTTP body without a length may not be passed on yet.
+            if stream.connection.inbox.due_since > self._due_since:
+                self._due_since = stream.connection.inbox.due_since
                 return
             if not stream.is_held_up:
                 raise DeadlineExceeded(

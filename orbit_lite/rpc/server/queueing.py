@@ -16,6 +16,7 @@ from math import inf
 from orbit_lite.errors import LoadShed
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.link._line import Line
 from orbit_lite.rpc.link.settings import Turn
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.rpc_config import DefaultValue
@@ -50,6 +51,7 @@ class QueueWatch:
         self.shed = 0
         #: Is short while patient calls overload the server, so that other clients' calls need not wait behind them.
         self.turn = Turn()
+        self._line = Line()
         self._shedder = Shedder(inf if limit is None else limit)
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = inf
@@ -65,7 +67,7 @@ class QueueWatch:
             self._arm(stream.loop, now)
         if is_critical(head.fields) or self._shedder.admit(arrived, now, self._patience_of(request)):
             if self._shedder.spared_at == now:
-                self.turn.shorten()
+                self.turn.shorten(self._line)
             return None
         self.shed += 1
         if self._warnings.allows(now):

@@ -617,6 +617,8 @@ class Server:
         If some of `grace` is left, this also waits until the clients have received their replies. The connections
         stay open until `close`.
 
+        An overloaded server first begins the calls that wait in line, for at most half of `grace`.
+
         With `raft_services`, a leader first hands over, and Raft's calls go on until `close`, so that writes finish.
         """
         grace = seconds_of(grace, "grace")
@@ -626,9 +628,12 @@ class Server:
             grace = max(0.0, until - asyncio.get_running_loop().time())
         self._listeners.stop()
         await asyncio.sleep(0)  # the listeners close now, so a client that reconnects at the GOAWAY reaches a successor
+        if self.queue._line.is_in_use:  # its calls have reached the server before the drain
+            self._announce_drain()
+            await self.queue._line.wait_unused(grace / 2)
+            grace = max(0.0, until - asyncio.get_running_loop().time())
         self._draining = True
-        for connection in self._connections - self._lasting.connections:
-            connection.go_away(final=False)
+        self._announce_drain()
         if self._reporter is not None:
             self._reporter.stop()
         calls = {task: call for task, call in self._calls.items() if call.method.path not in self._lasting.paths}
@@ -648,6 +653,10 @@ class Server:
         awaited = self._connections - self._lasting.exclusive_connections()
         await asyncio.gather(*[connection.wait_delivered(until) for connection in awaited])
         return DrainResult(len(running) - len(late), len(late))
+
+    def _announce_drain(self) -> None:
+        for connection in self._connections - self._lasting.connections:
+            connection.go_away(final=False)
 
     def _service_tasks(self) -> set[asyncio.Task[None]]:
         """Return the background tasks that the services list in `__tasks__`. These may run on after their calls end."""

@@ -31,7 +31,7 @@ class Arriving:
 
     def __init__(self, *sent: tuple[float, bytes], ends: bool = False) -> None:
         self.loop = asyncio.get_running_loop()
-        self.connection = SimpleNamespace(backlog=Backlog(Load(1 << 30)))
+        self.connection = SimpleNamespace(backlog=Backlog(Load(1 << 30)), inbox=SimpleNamespace(due_since=-1.0))
         self.sent = list(sent)
         self.is_complete = False
         self.ends = ends

@@ -1,0 +1,360 @@
+"""The connections of an overloaded server wait in line. That costs their calls nothing but time."""
+
+import asyncio
+import time
+from contextlib import AsyncExitStack, suppress
+from contextvars import ContextVar
+
+import grpclib.client
+import pytest
+from grpclib.const import Cardinality, Handler
+from grpclib.encoding.base import CodecBase
+
+from orbit_lite import OrbitError, rpc
+from orbit_lite.errors import Executed
+from orbit_lite.http2 import Http2Config
+from orbit_lite.security import ClusterCredentials, CredentialFiles
+from tests import needs
+from tests.idle_time import idle_time
+
+pytestmark = needs.fast_paths  # without them, no handler begins within its connection's turn
+
+HOST = "127.0.0.1"
+WORK, LOOK, DOWNLOAD = "/shop.Stock/Work", "/shop.Stock/Look", "/shop.Stock/Download"
+#: A client with these settings keeps its connection, however long the server is silent.
+LOYAL = rpc.TransportConfig(keep_alive_interval=None, retry_attempts=0, connect_timeout=60)
+#: Seconds for which a busy connection waits for its turn: longer than a retired connection stays open.
+ROUND = 6
+listener = ContextVar("listener", default=None)
+
+
+class Shop(AsyncExitStack):
+    """A server and its clients. A request begins with the seconds for which its handler holds the loop.
+
+    Attributes:
+        begun: for each request, what follows its seconds.
+    """
+
+    def __init__(self, block_loop):
+        super().__init__()
+        self.block_loop = block_loop
+        self.begun = []
+        self.load = []
+        self.ssl = None
+
+    async def work(self, call):
+        seconds, _, name = (await call.recv_message()).partition(b" ")
+        self.block_loop(float(seconds))
+        self.begun.append(name.rstrip())
+        await call.send_message(str(listener.get()).encode())
+
+    async def download(self, call):
+        await call.recv_message()
+        for _ in range(40):
+            await call.send_message(bytes(100_000))
+
+    def __mapping__(self):
+        return {
+            WORK: Handler(self.work, Cardinality.UNARY_UNARY, bytes, bytes),
+            LOOK: Handler(self.work, Cardinality.UNARY_UNARY, bytes, bytes),
+            DOWNLOAD: Handler(self.download, Cardinality.UNARY_STREAM, bytes, bytes),
+        }
+
+    async def start(self, kind=rpc.Server, **settings):
+        self.server = await self.enter_async_context(kind([self], config=rpc.ServerConfig(**settings)))
+        await self.server.start(HOST, 0, ssl=self.ssl)
+        self.port = self.server.port
+
+    async def connect(self, config=LOYAL):
+        channel = await self.enter_async_context(rpc.Channel(HOST, self.port, config=config, ssl=self.ssl))
+        await channel.connect()
+        return channel
+
+    async def overload(self):
+        """Keep the server busy until the test ends. Return when its connections wait in line."""
+
+        async def call_for_ever(channel):
+            with suppress(OrbitError):
+                while True:
+                    await call(channel, ROUND / 40)
+
+        channels = [await self.connect() for _ in range(20)]
+        self.load = [asyncio.create_task(call_for_ever(channel)) for channel in channels * 2]
+        self.callback(self.end_load)
+        await until(lambda: self.server.queue.turn.line is not None)
+        await asyncio.sleep(ROUND)
+
+    def end_load(self):
+        for task in self.load:
+            task.cancel()
+
+    async def busy_channel(self, config=LOYAL):
+        channel = await self.connect(config)
+        await call(channel, 0.05)
+        return channel
+
+
+def call(channel, seconds, name="", *, size=0, path=WORK, timeout=3000, **options):
+    return channel.unary_unary(path, f"{seconds} {name}".encode().ljust(size), bytes, timeout=timeout, **options)
+
+
+async def until(condition):
+    async with asyncio.timeout(300):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def seconds_for(awaitable):
+    began = time.monotonic()
+    await awaitable
+    return time.monotonic() - began
+
+
+async def in_line(awaitable):
+    """Begin a call on a busy channel, and return its task when the server has read it."""
+    task = asyncio.ensure_future(awaitable)
+    await asyncio.sleep(1)
+    assert not task.done()
+    return task
+
+
+@pytest.fixture
+def block_loop():
+    with idle_time(speed=20) as block:
+        yield block
+
+
+@pytest.fixture
+async def shop(block_loop):
+    async with Shop(block_loop) as shop:
+        yield shop
+
+
+@pytest.fixture(params=["plain", "tls"])
+def _either_transport(request, shop):
+    if request.param == "tls":
+        issued = request.getfixturevalue("authority").issue(dns=HOST)
+        files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
+        shop.ssl = ClusterCredentials(files, "shop")
+
+
+# ---------------------------------------------------------------- who waits
+
+
+@pytest.mark.parametrize("kind", [rpc.Server, rpc.AsgiServer])
+async def test_a_quiet_connection_is_served_at_once_and_a_busy_one_waits(shop, kind):
+    await shop.start(kind)
+    await shop.overload()
+    channel = await shop.connect()
+    assert await seconds_for(call(channel, 0, path=LOOK)) < 1
+    assert await seconds_for(call(channel, 0.05)) < 1
+    assert await seconds_for(call(channel, 0)) > ROUND / 2
+    assert await seconds_for(call(channel, 0)) < 1
+
+
+async def test_critical_calls_do_not_wait_after_a_long_turn(shop):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    for _ in range(2):
+        assert await seconds_for(call(channel, 0.05, metadata={"orbit-critical": "1"})) < 1
+
+
+async def test_a_handler_begins_in_the_context_of_its_own_listener(shop, reserve_port):
+    await shop.start()
+    await shop.overload()
+    shop.port = reserve_port()
+    listener.set("second")
+    await shop.server.start(HOST, shop.port)
+    assert await call(await shop.connect(), 0) == b"second"
+
+
+async def test_the_line_ends_with_the_overload(shop):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    waiting = await in_line(asyncio.gather(*(call(channel, 0.05) for _ in range(9))))
+    shop.end_load()
+    await waiting
+    await asyncio.sleep(5)
+    assert shop.server.queue.turn.line is None
+
+
+# ---------------------------------------------------------------- order and back pressure
+
+
+@pytest.mark.usefixtures("_either_transport")
+async def test_the_calls_of_a_connection_begin_in_their_order(shop):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    names = [f"call-{number:02}" for number in range(60)]
+    options = [{"timeout": 3000}, {"timeout": 300}, {"metadata": {"orbit-critical": "1"}}] * 20
+    await asyncio.gather(*(call(channel, 0, name, **option) for name, option in zip(names, options, strict=True)))
+    assert [name.decode() for name in shop.begun if name] == names
+
+
+@pytest.mark.usefixtures("_either_transport")
+async def test_the_requests_of_a_waiting_connection_stay_with_their_sender(shop):
+    await shop.start()
+    await shop.overload()
+    others = set(shop.server._connections)
+    channel = await shop.busy_channel()
+    (connection,) = shop.server._connections - others
+    calls = await in_line(asyncio.gather(*(call(channel, 0, "large", size=30_000) for _ in range(100))))
+    await asyncio.sleep(2)
+    assert 0 < connection.h2.held <= 4
+    assert connection._catch_up.received < 600_000
+    shop.end_load()
+    await calls
+    assert shop.begun.count(b"large") == 100
+
+
+class Raw(CodecBase):
+    __content_subtype__ = "proto"
+
+    def encode(self, message, message_type):
+        return message
+
+    decode = encode
+
+
+async def test_a_burst_of_grpclib_does_not_reach_the_limit_of_streams(shop):
+    await shop.start(max_concurrent_streams=8)
+    await shop.overload()
+    async with grpclib.client.Channel(HOST, shop.port, codec=Raw()) as channel:
+        work = grpclib.client.UnaryUnaryMethod(channel, WORK, bytes, bytes)
+        await asyncio.gather(*(work(b"0 burst") for _ in range(40)))
+    assert shop.begun.count(b"burst") == 40
+
+
+# ---------------------------------------------------------------- shedding
+
+
+async def test_clients_that_replace_their_waiting_connections_get_no_call_shed(shop):
+    async def call_often(channel):
+        for _ in range(10):
+            await call(channel, ROUND / 40, timeout=30)
+
+    await shop.start()
+    channels = [await shop.connect(rpc.TransportConfig(retry_attempts=0)) for _ in range(20)]
+    await asyncio.gather(*map(call_often, channels * 2))
+    assert shop.server.queue.turn.line is not None
+
+
+async def test_the_wait_for_a_first_turn_does_not_count_against_the_calls_behind_it(shop):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    await asyncio.gather(*(call(channel, 0.05, timeout=4 * 1.5 * ROUND) for _ in range(4)))
+
+
+# ---------------------------------------------------------------- time limits
+
+
+@pytest.mark.usefixtures("_either_transport")
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"receive_timeout": 2},
+        {"http2": Http2Config(frame_timeout=2)},
+        {"keep_alive_interval": 10, "keep_alive_timeout": 1},
+    ],
+    ids=["receive_timeout", "frame_timeout", "keep_alive"],
+)
+async def test_a_large_request_is_not_timed_out_while_the_server_does_not_read(shop, settings):
+    await shop.start(**settings)
+    await shop.overload()
+    channel = await shop.busy_channel()
+    await asyncio.gather(*(call(channel, 0.05, size=size) for size in [100] * 7 + [400_000] + [100] * 4))
+    assert not any(task.done() for task in shop.load)
+
+
+async def test_a_stalled_request_times_out_when_the_server_reads_again(shop):
+    await shop.start(receive_timeout=2)
+    await shop.overload()
+    channel = await shop.busy_channel()
+    with pytest.raises(OrbitError, match="receive_timeout"):  # noqa: PT012
+        async with channel.request(WORK, Cardinality.STREAM_UNARY, bytes, bytes, timeout=60) as stalled:
+            await stalled.send_request()
+            await stalled.recv_message()
+
+
+async def test_a_download_does_not_count_as_stalled_while_the_server_does_not_read(shop):
+    await shop.start(stall_timeout=2)
+    await shop.overload()
+    channel = await shop.busy_channel()
+    async with channel.request(DOWNLOAD, Cardinality.UNARY_STREAM, bytes, bytes, timeout=3000) as download:
+        await download.send_message(b"", end=True)
+        calls = asyncio.gather(*(call(channel, 0.05) for _ in range(6)))
+        assert len([message async for message in download]) == 40
+    await calls
+
+
+# ---------------------------------------------------------------- the end of a connection
+
+
+async def test_a_full_server_does_not_take_a_waiting_connection_for_idle(shop):
+    await shop.start(max_connections=21)
+    await shop.overload()
+    waiting = await in_line(call(await shop.busy_channel(), 0.05))
+    _, writer = await asyncio.open_connection(HOST, shop.port)
+    shop.callback(writer.close)
+    await waiting
+    assert not any(task.done() for task in shop.load)
+
+
+async def test_a_retired_connection_finishes_its_waiting_calls_and_then_closes(shop):
+    await shop.start()
+    await shop.overload()
+    others = set(shop.server._connections)
+    channel = await shop.busy_channel()
+    (connection,) = shop.server._connections - others
+    waiting = asyncio.gather(*(call(channel, 0.05, "old") for _ in range(2)))
+    await until(lambda: connection.inbox.is_in_line)
+    connection.retire()
+    shop.block_loop(1)
+    await asyncio.sleep(0.01)
+    shop.block_loop(ROUND)
+    await waiting
+    assert shop.begun.count(b"old") == 2
+    await until(lambda: connection.has_closed)
+
+
+@pytest.mark.usefixtures("_either_transport")
+async def test_a_client_that_leaves_the_line_frees_its_connection(shop):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    waiting = await in_line(asyncio.gather(*(call(channel, 0.05) for _ in range(5)), return_exceptions=True))
+    channel.close()
+    await waiting
+    await until(lambda: shop.server.connections == 20)
+    assert not any(task.done() for task in shop.load)
+
+
+@pytest.mark.usefixtures("_either_transport")
+async def test_a_drain_finishes_the_calls_that_wait_in_line_or_behind_it(shop):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    read = await in_line(asyncio.gather(*(call(channel, 0.05) for _ in range(3))))
+    unread = await in_line(call(channel, 0.05))
+    assert await seconds_for(shop.server.drain(60)) < 3 * ROUND
+    shop.server.close()
+    await read
+    await unread
+
+
+@pytest.mark.parametrize("grace", [None, 0, 2])
+async def test_a_server_that_stops_sooner_tells_the_waiting_calls_that_they_have_not_run(shop, grace):
+    await shop.start()
+    await shop.overload()
+    channel = await shop.busy_channel()
+    calls = (call(channel, 0.05, "late") for _ in range(3))
+    waiting = await in_line(asyncio.gather(*calls, return_exceptions=True))
+    if grace is not None:
+        assert await seconds_for(shop.server.drain(grace)) < grace + 1
+    shop.server.close()
+    assert [error.executed for error in await waiting] == [Executed.NO] * 3
+    assert b"late" not in shop.begun
