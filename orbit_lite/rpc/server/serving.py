@@ -35,6 +35,7 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import RequestsReceived, Run
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import closed
+from orbit_lite.rpc._closing import Closing
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.endpoint import split_address
@@ -673,10 +674,13 @@ class Server:
         streams = [task for task, call in self._calls.items() if not call.method.is_unary]
         self._end_calls(streams)
 
-    def close(self) -> None:
-        """Stop at once: end running calls with UNAVAILABLE, cancel their handlers, and close all connections."""
+    def close(self) -> Any:
+        """Stop at once: end running calls with UNAVAILABLE, cancel their handlers, and close all connections.
+
+        `await server.close()` also waits, as `wait_closed` does.
+        """
         if self._closing:
-            return
+            return Closing(self.wait_closed)
         self._closing = self._draining = True
         if self._look is not None:
             self._look.cancel()
@@ -694,6 +698,7 @@ class Server:
         for watcher in self._lasting.watchers:
             watcher.closed(self)
         self._closed.set()
+        return Closing(self.wait_closed)
 
     async def wait_closed(self) -> None:
         """Wait until `close` has been called, and the server has stopped completely.

@@ -1,0 +1,102 @@
+"""`close` of a channel or a server acts at once. Awaiting its result also waits for the end."""
+
+import asyncio
+import gc
+import shutil
+import subprocess
+import sys
+import warnings
+
+import pytest
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite import OrbitError
+from orbit_lite.rpc import AsgiServer, Channel, Server
+
+PATH = "/shop.Stock/Wait"
+PROGRAM = """
+from orbit_lite.rpc import Channel, Server
+
+class LoggedChannel(Channel):
+    def close(self) -> None:
+        super().close()
+
+class LoggedServer(Server):
+    def close(self) -> None:
+        return super().close()
+
+async def stop(channel: Channel, server: Server) -> None:
+    channel.close()
+    server.close()
+    await server.close()
+"""
+
+
+class Stock:
+    def __init__(self):
+        self.has_begun = asyncio.Event()
+        self.has_cleaned_up = False
+
+    async def wait(self, call):
+        self.has_begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.01)
+            self.has_cleaned_up = True
+
+    def __mapping__(self):
+        return {PATH: Handler(self.wait, Cardinality.UNARY_UNARY, bytes, bytes)}
+
+
+@pytest.fixture(params=[Server, AsgiServer])
+async def scene(request):
+    """A service, its server, and a channel with a running call. That call must fail before the test ends."""
+    stock = Stock()
+    async with request.param([stock]) as server:
+        await server.start("127.0.0.1", 0)
+        async with Channel("127.0.0.1", server.port) as channel:
+            call = asyncio.ensure_future(channel.unary_unary(PATH, b"", bytes))
+            await stock.has_begun.wait()
+            yield stock, server, channel
+            with pytest.raises(OrbitError):
+                await call
+
+
+@pytest.mark.parametrize("was_closed", [False, True])
+async def test_awaiting_the_close_of_a_server_waits_for_handlers_and_connections(scene, was_closed):
+    stock, server, _ = scene
+    if was_closed:
+        server.close()
+    assert await server.close() is None
+    assert stock.has_cleaned_up
+    assert server.connections == 0
+
+
+async def test_the_plain_calls_act_at_once_and_warn_of_nothing(scene):
+    _, server, channel = scene
+    (connection,) = channel.dialer.connections
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", RuntimeWarning)
+        channel.close()
+        server.close()
+        gc.collect(0)
+    assert connection.ended
+    assert "closed" in repr(server)
+    assert caught == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "checker",
+    [["mypy", "--strict", "--enable-error-code=unused-awaitable"], ["pyright", "--pythonpath", sys.executable]],
+    ids=["mypy", "pyright"],
+)
+def test_a_type_checker_accepts_both_calls_and_an_override_that_returns_none(checker, tmp_path):
+    pytest.importorskip(checker[0])
+    if checker[0] == "pyright" and not shutil.which("node"):
+        pytest.skip("pyright needs node")
+    (tmp_path / "shop.py").write_text(PROGRAM, encoding="utf-8")
+    done = subprocess.run([sys.executable, "-m", *checker, "shop.py"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout
