@@ -7,6 +7,7 @@ a write. Its texts do, and they are stable, since etcd's own client compares the
 from __future__ import annotations
 
 from orbit_lite.errors import AuthenticationError, ClusterError, Executed, LeaseExpired, OrbitError, Status, quote
+from orbit_lite.etcd.methods import COMPACT
 from orbit_lite.rpc.wire.errors import OutOfRange, PermissionDenied, RpcError, Unauthenticated, Unavailable
 
 __all__ = ["Compacted", "translate"]
@@ -36,6 +37,7 @@ _REFUSALS: dict[str, tuple[type[OrbitError], str]] = {
     "required revision has been compacted": (Compacted, "Read a newer revision"),
     "required revision is a future revision": (OutOfRange, "Read an older revision"),
 }
+_ONLY_ROOT = "Only a user with the role root may compact"
 _FULL = "etcd has a NOSPACE alarm: compact and defragment it, or raise its quota, then run `etcdctl alarm disarm`"
 #: A member that stops or times out may send these with UNKNOWN or CANCELLED.
 _INTERRUPTIONS = ("server stopped", "raft: stopped", "context deadline exceeded", "context canceled", "watch canceled")
@@ -51,7 +53,8 @@ def translate(error: OrbitError) -> OrbitError:
         return error
     for text, (kind, advice) in _REFUSALS.items():
         if text in error.message:
-            message = f"{quote(error.message)}. {advice}"
+            needs_root = kind is PermissionDenied and error.method == COMPACT.path
+            message = f"{quote(error.message)}. {_ONLY_ROOT if needs_root else advice}"
             refusal = kind(message, executed=Executed.NO, retryable=kind is Unavailable)
             return refusal.at(peer=error.peer, method=error.method)
     if error.code is Status.INVALID_ARGUMENT:

@@ -64,6 +64,26 @@ async def test_a_user_logs_in_when_etcd_asks_for_it_and_is_told_what_is_wrong(pr
                 assert caught.value.executed is Executed.NO
 
 
+async def test_a_refused_compaction_asks_for_the_role_root(program, tmp_path):
+    async with (
+        LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=["--bcrypt-cost=4"]) as server,
+        Etcd(server.url, user="shop", password="secret") as etcd,
+        Etcd(server.url, user="root", password="secret") as root,
+    ):
+        enable_authentication(server)
+        revision = await etcd.put("s", "")
+        with pytest.raises(PermissionDenied, match="needs a role that covers these keys"):
+            await etcd.put("other", "")
+        try:
+            await etcd.compact(revision)
+        except PermissionDenied as error:
+            refusal = error
+        else:
+            pytest.skip("this old etcd lets every user compact")
+        assert "Only a user with the role root may compact" in refusal.message
+        await root.compact(revision)
+
+
 @pytest.mark.parametrize("is_foreseen", [pytest.param(True, marks=pytest.mark.crash), False])
 async def test_calls_and_watches_outlive_their_token(
     program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_foreseen: bool
