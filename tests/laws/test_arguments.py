@@ -6,6 +6,7 @@ replaces one argument at a time.
 
 import inspect
 import re
+from collections import UserString
 from contextlib import closing, nullcontext
 from dataclasses import asdict
 from decimal import Decimal
@@ -39,7 +40,7 @@ from orbit_lite import (
     start_raft_server,
 )
 from orbit_lite.codec import CodecLimits
-from orbit_lite.rpc import ServerApp
+from orbit_lite.rpc import BreakerConfig, ServerApp
 from orbit_lite.services import OrbitTransactionService
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit.shared import HealthCheckRequest, HealthServiceStub
@@ -249,6 +250,14 @@ async def test_a_port_may_be_any_whole_number(at, number):
     await channel(at, host="localhost", port=number(at.port))
     with pytest.raises(TypeError, match="port: must be"):
         await channel(at, port=number(at.port + 0.5))
+
+
+async def test_the_class_of_a_config_and_a_stand_in_for_text_work_as_in_0_10_0(at):
+    await pool(at, retry=RetryConfig, breaker=BreakerConfig)
+    async with ConnectionPool(retry=RetryConfig) as made:
+        assert made.policy.config == RetryConfig()
+    await GrpcTransactionMessageSender(NODE, object(), retry=RetryConfig).close()
+    await raft_server(at, address=UserString("127.0.0.1:0"))
 
 
 @pytest.mark.parametrize("cls", [Channel, ConnectionPool, Server, RaftConsensus])

@@ -111,6 +111,11 @@ class ConnectionPool:
     ) -> None:
         self.config = config or TransportConfig()
         check_kind("config", self.config, TransportConfig, "request_timeout")
+        # Programs for release 0.10.0 may pass these two classes in place of their instances.
+        if cast(object, retry) is RetryConfig:
+            retry = None
+        if cast(object, breaker) is BreakerConfig:
+            breaker = None
         if retry:
             check_kind("retry", retry, RetryConfig, "budget_tokens")
         self.policy = RetryPolicy(self.config, retry or RetryConfig())

@@ -349,7 +349,7 @@ async def start_raft_server(
         ssl: as for `Server.start`. Give the transports a `pool` with TLS, too.
     """
     check_kind("consensus", consensus, RaftConsensus, "node_id", "handle", "status")
-    check_kind("address", address, str)
+    check_kind("address", address, str, "encode")
     if "://" in address:
         address = str(Peer(*split_address(address, None, has_tls=ssl is not None)[:2]))
     host, colon, port = address.rpartition(":")
