@@ -23,9 +23,11 @@ from orbit_lite._client.client import OrbitClient
 from orbit_lite._client.nodes import REACHED_BY_PROCESS
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._jobs.worker_client import client_of
-from orbit_lite._runtime.blocking import refuse_coroutines
+from orbit_lite._runtime.blocking import refuse_coroutines, refuse_outside_cells
 
 _Result = TypeVar("_Result")
+
+_INSTEAD = "await the asynchronous method, such as `launch` in place of `launch_sync`, or Django's `aenqueue`"
 
 
 class Route(NamedTuple):
@@ -50,15 +52,14 @@ class Route(NamedTuple):
         refuse_blocking()
         if self.blocking is not None:
             return self.blocking.run(lambda _: begin())
+        refuse_coroutines(_INSTEAD)  # even in a notebook, since the node may run on the kernel's loop
         with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:  # the thread's own loop stays as it is
             return runner.run(begin())
 
 
 def refuse_blocking() -> None:
     """Raise ConfigurationError if a blocking method is called from a coroutine, whose event loop it would block."""
-    refuse_coroutines(
-        "await the asynchronous method, such as `launch` in place of `launch_sync`, or Django's `aenqueue`"
-    )
+    refuse_outside_cells(_INSTEAD)
 
 
 class _Launcher(OrbitClient):

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from orbit_lite import OrbitNode
 from orbit_lite.rpc import Server
 from orbit_lite.services import GrpcHealthService
 
@@ -67,3 +68,39 @@ with BlockingChannel("127.0.0.1", {port}, interceptors=[call_again]) as channel:
     channel.stub(HealthStub).check(HealthCheckRequest())
 """
     assert "would stop its event loop" in await asyncio.to_thread(run_cell, cell)
+
+
+JOB = """
+import os
+from orbit_lite import BlockingClient, Jobs, OrbitNode
+from orbit_lite.testing import MemoryNode
+
+jobs = Jobs("shop")
+
+@jobs.job()
+def double(number: int) -> int:
+    return 2 * number
+"""
+
+
+@pytest.mark.parametrize("node", ["OrbitNode(port=0, actors=[jobs])", "MemoryNode(actors=[jobs])"])
+def test_launch_sync_stays_refused_for_a_node_on_the_kernels_loop(run_cell, node):
+    cell = f"""{JOB}
+async with {node}:
+    assert await double.run(1) == 2
+    double.launch_sync(1)
+"""
+    assert "would stop its event loop" in run_cell(cell)
+
+
+async def test_launch_sync_and_a_blocking_client_reach_a_node_in_another_process(run_cell):
+    names = {"__name__": "__main__"}
+    exec(JOB, names)  # noqa: S102  # our own text
+    async with OrbitNode(port=0, actors=[names["jobs"]]) as node:
+        cell = f"""{JOB}
+os.environ["ORBIT_ENDPOINT"] = "{node.url}"
+print(double.launch_sync(21).result())
+with BlockingClient() as client:
+    print(client.run(lambda _: asyncio.sleep(0, "ran")))
+"""
+        assert await asyncio.to_thread(run_cell, "import asyncio" + cell) == "42\nran\n"
