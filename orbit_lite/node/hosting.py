@@ -375,6 +375,7 @@ class GrpcHosting(Hosting):
             refusal = f"this is cluster {self._config.cluster_id!r}, not {quote(str(theirs))!r}"
             if call.method.path.startswith(_OF_ACTORS):
                 refusal += ": reach another cluster's actors with an OrbitClient, or with `enlist`"
+            self.routes.membership.ask_to_reconnect(call)
             raise ClusterError(refusal, metadata={EXECUTED_METADATA: "no"})
         self.routes.membership.check(call)
 

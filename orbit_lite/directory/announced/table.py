@@ -258,6 +258,10 @@ class MemberTable:
         """Return whether a member is known at this address."""
         return url in self._by_url
 
+    def _is_seed_at(self, node_id: NodeId, url: str) -> bool:
+        """Return whether the seeds give this address for this node."""
+        return self._seeds.get(node_id) == url
+
     def is_of_ours(self, addressable_type: str) -> bool:
         """Return whether this node's description lists the actor type, even if the node is draining or stopped."""
         return self._self is not None and addressable_type in self._self[0].capabilities.addressable_types

@@ -117,8 +117,10 @@ class Witnesses:
                 await channel.connect()  # now: on its own the channel would back off
             reply = await channel.unary_unary(_SERVICE + method, question, lite.LeaseAnswer)
         except OrbitError as error:
-            if isinstance(error, TimeoutError) and self._channels.get(witness, ("", None))[1] is channel:
-                self._drop(witness)  # TCP takes minutes to notice that a partition has healed
+            # TCP takes minutes to notice that a partition has healed, and a stale name leads to another node.
+            is_useless = isinstance(error, TimeoutError) or error.code is Status.FAILED_PRECONDITION
+            if is_useless and self._channels.get(witness, ("", None))[1] is channel:
+                self._drop(witness)
             raise
         return Answer(reply.silence, frozenset(map(_node_id, reply.voters)), reply.is_leader)
 

@@ -191,6 +191,8 @@ class Announcer:
         client = AdminClient(self.pool.channel(peer.endpoint, retry=False))
         try:
             answer = await client.announce(self.describe(), timeout=_ANNOUNCEMENT)
+            if not self.table._is_seed_at(answer.node.id, peer.endpoint):  # that may be another name for the node
+                self._redial_if_stale(peer.endpoint, answer)
             if answer.node.url != peer.endpoint and not peer.is_seed:
                 raise ClusterError(f"{quote(answer.node.url)!r} answers there")
             await self._believe(peer.endpoint, answer)
@@ -201,6 +203,11 @@ class Announcer:
             _log.info("announcements to %s arrive again", quote(peer.endpoint), extra={"node": str(answer.node.id)})
         peer.node_id, peer.failures, peer.refusal = answer.node.id, 0, ""
         return True
+
+    def _redial_if_stale(self, url: str, answer: Announcement) -> None:
+        """Drop the connections to a node's address if another node answers, so that the name is looked up again."""
+        if answer.node.url != url:
+            self.pool.give_up(url, f"{answer.node.id} answers there")
 
     def _note_failure(self, peer: _Peer, error: OrbitError) -> None:
         # Only the first failure in a row is news.
@@ -253,6 +260,7 @@ class Announcer:
                     f"node {node.id} cannot be reached at {node.url}, the address that it announces: "
                     "advertise one that other nodes can call"
                 )
+            self._redial_if_stale(node.url, answer)
             if (answer.node.id, answer.incarnation) != (node.id, incarnation):
                 raise ClusterError(f"the node at {node.url} is {answer.node.id}, and not the {node.id} announced")
             await self._believe(node.url, answer)

@@ -110,6 +110,8 @@ class RequestHead:
     """Whether the server may compress the reply's messages."""
     traceparent: str = ""
     """The trace that the call belongs to; "" if there is none."""
+    _authority: str = ""
+    """The host and port that the caller has dialled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +157,9 @@ def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHea
         raise StatusRefusal(Status.INTERNAL, error.message) from error
     metadata = Metadata.decode(others)
     trace = traceparent_of(fields)
-    return RequestHead(head.path, timeout, head.user_agent, metadata, head.encoding, head.accepts_gzip, trace)
+    return RequestHead(
+        head.path, timeout, head.user_agent, metadata, head.encoding, head.accepts_gzip, trace, head._authority
+    )
 
 
 def _read_fixed(block: HeaderBlock, known: Mapping[str, object]) -> RequestHead:
@@ -184,7 +188,8 @@ def _read_fixed(block: HeaderBlock, known: Mapping[str, object]) -> RequestHead:
             f"grpc-encoding {quote(encoding)!r} is not supported",
         )
     accepts_gzip = accepts(fields.get("grpc-accept-encoding"), GZIP)
-    return RequestHead(path, None, fields.get("user-agent"), NOTHING, encoding, accepts_gzip)
+    authority = fields.get(":authority", "")
+    return RequestHead(path, None, fields.get("user-agent"), NOTHING, encoding, accepts_gzip, "", authority)
 
 
 def trailer_headers(

@@ -10,6 +10,9 @@ Each call to a member's address carries the token that the caller expects the re
 tokens. The receiver refuses the call unless it has the expected token, and knows one of the caller's tokens. A client
 sends only the expected token, when it calls an actor's node directly. Calls without tokens are accepted: they come from
 earlier releases, or go to addresses that a user has configured. This stops mistakes, not forgery.
+
+A stale name can lead a caller to the wrong node, and its pool would keep that connection. So a node that gets a call
+that is meant for another node asks the caller to reconnect, which looks the name up again.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ from orbit_lite.model import NodeId, NodeInfo, NodeView
 from orbit_lite.model._formats import MEMBERSHIP_TAG, TO_METADATA
 from orbit_lite.model.shards import read_ports
 from orbit_lite.rpc import Endpoint, Metadata, ServerCall
+from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.metadata import NOTHING
 
@@ -32,6 +36,8 @@ from orbit_lite.rpc.wire.metadata import NOTHING
 _FROM_METADATA: Final = "orbit-from"
 #: Methods that need no valid token, because they only ask which node answers at an address.
 _FOR_ALL: Final = frozenset({"/orbit.lite.Diagnosis/Examine", "/orbit.lite.Shards/Describe"})
+#: The age in seconds at which a connection to the wrong node is retired. This limits how often its caller dials.
+_REDIAL_AGE: Final = 1.0
 
 
 class MembershipTokens:
@@ -55,6 +61,8 @@ class MembershipTokens:
         self._by_address: dict[tuple[str | None, int | None], str] = {}
         self._own: list[str] = []
         self._known: set[str] = set()
+        self._addresses_of_others: set[str] = set()  # as in the header :authority
+        self._misdirected: set[Connection] = set()  # until they are retired
 
     def with_token(self, node: NodeInfo) -> NodeInfo:
         """Return a copy of a member's `NodeInfo` that has the member's membership token among its tags.
@@ -74,6 +82,8 @@ class MembershipTokens:
         self._by_address = {address: self._by_node[node.id] for node in nodes for address in _addresses(node)}
         self._own = sorted({self._by_node.get(self._node_id, ""), founding} - {""})
         self._known = {*self._by_node.values(), founding}
+        own_addresses = {address for node in nodes if node.id == self._node_id for address in _addresses(node)}
+        self._addresses_of_others = {f"{host}:{port}" for host, port in self._by_address.keys() - own_addresses}
 
     def for_clients(self, node_id: NodeId) -> str:
         """Return the membership token that a client must send with its calls to the member `node_id`.
@@ -105,6 +115,8 @@ class MembershipTokens:
         receiver = call.metadata.get(TO_METADATA)
         if receiver is None:
             return
+        if call._head._authority in self._addresses_of_others:  # the members of a Raft group have the same token
+            self.ask_to_reconnect(call)
         senders = str(call.metadata.get(_FROM_METADATA) or "").split()
         if (self._is_own(receiver) and self._knows(senders)) or call.method.path in _FOR_ALL:
             return
@@ -113,8 +125,20 @@ class MembershipTokens:
         except ConfigurationError:  # the node listens before its consensus starts
             raise _refusal(f"{self._node_id} is starting, and does not know its cluster yet") from None
         if not self._is_own(receiver):
+            self.ask_to_reconnect(call)
             raise _refusal(f"the call is meant for another node than {self._node_id}, which has this address now")
         self.check_sender(senders)
+
+    def ask_to_reconnect(self, call: ServerCall[Any, Any]) -> None:
+        """Retire the connection of a call that is meant for another node. Its running calls finish."""
+        connection = call.stream.connection
+        if connection not in self._misdirected:
+            self._misdirected.add(connection)
+            connection.loop.call_at(connection.made_at + _REDIAL_AGE, self._retire, connection)
+
+    def _retire(self, connection: Connection) -> None:
+        self._misdirected.remove(connection)
+        connection.retire()
 
     def own(self) -> list[str]:
         """Return this node's membership tokens: the random ids that show that it belongs to this cluster."""
