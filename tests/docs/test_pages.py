@@ -82,6 +82,7 @@ NEEDS = {
     "localhost:8000/rpc": "fastapi",
     "from flask": "flask",
     "from pydantic": "pydantic",
+    "import sentry_sdk": "sentry_sdk",
     "from sqlalchemy": "sqlalchemy",
     "from ledger": "sqlalchemy",
     "pytest -q test_web.py": "fastapi",
