@@ -98,6 +98,12 @@ class Departure:
         if self._stopping is not None:
             await asyncio.wait([self._stopping])
 
+    def check_may_take_over(self, request: TimeoutNowRequest) -> None:
+        """Raise TransferFailed if this node should not lead, so that the leader asks another voter without delay."""
+        core = self._core
+        if request.term <= core.term and (core.is_draining or core.lets_others_lead):  # for later terms, see `_insist`
+            raise TransferFailed(f"{core.node_id} {'drains' if core.is_draining else 'lets others lead for now'}")
+
     def _may_lead(self) -> bool:
         """Return whether this node leads, or is about to, because the leader has handed over to it."""
         return self._core.role is Role.LEADER or self._core.is_transfer_target

@@ -9,6 +9,7 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from contextvars import Context
 from dataclasses import replace
 from typing import Self, TypeVar, cast
 
@@ -23,7 +24,7 @@ from orbit_lite.raft._departure import Departure, Ports
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
 from orbit_lite.raft._members.standby import Standby, StandbyTransport
-from orbit_lite.raft.core.errors import NotLeader, TransferFailed
+from orbit_lite.raft.core.errors import NotLeader
 from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta, TimeoutNowRequest
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.core.raft_config import RaftConfig
@@ -187,8 +188,10 @@ class RaftConsensus:
             return
         ports.departure = Departure(driver)
         if isinstance(transport, StandbyTransport):
-            standby = Standby(driver.core, transport, driver.spawn, lambda: driver.is_running and ports.has_opened)
-            driver.spawn(standby.run())
+            standby = Standby(
+                driver.core, transport, self.store, driver.spawn, lambda: driver.is_running and ports.has_opened
+            )
+            Context().run(driver.spawn, standby.run())  # without the trace and the deadline of the caller of `start`
 
     def _store_failed(self, error: BaseException) -> None:
         if self._driver is not None:  # otherwise the store refuses the next write, and the start fails
@@ -578,8 +581,8 @@ class RaftConsensus:
         driver = self._running()
         if isinstance(request, AppendEntriesRequest) and request.entries:
             driver.replica.check_room()  # the leader treats an error as a lost request, and retries
-        elif driver.core.is_draining and isinstance(request, TimeoutNowRequest) and request.term <= driver.core.term:
-            raise TransferFailed(f"{self.node_id} drains")  # the leader asks another voter; see `Departure._insist`
+        elif isinstance(request, TimeoutNowRequest) and self._ports is not None and self._ports.departure is not None:
+            self._ports.departure.check_may_take_over(request)
         driver.core.receive(request, token=token, now=driver.now(), transfer=transfer)
         if isinstance(request, AppendEntriesRequest):
             driver.turn_now()

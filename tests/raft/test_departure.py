@@ -218,6 +218,17 @@ async def test_the_leadership_goes_to_the_only_voter_that_does_not_drain(how, st
         assert successor.is_leader()
 
 
+@pytest.mark.parametrize("reluctant", [0, 1])
+@virtual_time
+async def test_a_hand_over_passes_over_a_voter_that_cannot_apply_entries(reluctant):
+    async with cluster() as (_, leader, *followers):
+        followers.pop(reluctant).core.hesitate(asyncio.get_running_loop().time(), is_reluctant=True)
+
+        await drain(leader)
+
+        assert followers[0].is_leader()
+
+
 @virtual_time
 async def test_a_draining_voter_refuses_the_leadership_until_a_server_listens_for_it_again():
     async with cluster() as (_, leader, follower, _):

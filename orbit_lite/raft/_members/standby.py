@@ -14,7 +14,9 @@ from typing import Any, Protocol, runtime_checkable
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
+from orbit_lite.raft._members.removals import saved_removal
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.ports import LogStore
 
 __all__ = ["Standby", "StandbyTransport"]
 
@@ -30,6 +32,10 @@ class StandbyTransport(Protocol):
         """Open the missing connections for votes, entries and proposals to `target`. Raises OrbitError."""
         ...
 
+    def _stand_down(self, target: NodeId) -> None:
+        """Close the connections to `target` that no request has used."""
+        ...
+
 
 @dataclass(eq=False, repr=False)
 class Standby:
@@ -43,29 +49,34 @@ class Standby:
 
     core: RaftCore
     transport: StandbyTransport
+    store: LogStore
     spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]
     is_wanted: Callable[[], bool]
-    _tasks: dict[NodeId, asyncio.Task[None]] = field(default_factory=dict)
+    _kept: set[NodeId] = field(default_factory=set)
 
     async def run(self) -> None:
         """Follow the members until this is cancelled."""
         while True:
-            for node_id in self._targets():
-                if node_id not in self._tasks:
-                    self._tasks[node_id] = self.spawn(self._keep(node_id))
+            for member in self.core.configuration.members:
+                node_id = member.node_id
+                if node_id not in self._kept and self._is_target(node_id):
+                    self._kept.add(node_id)
+                    self.spawn(self._keep(node_id))
             await asyncio.sleep(self.core.config.heartbeat_interval)
 
-    def _targets(self) -> frozenset[NodeId]:
-        configuration, own_id = self.core.configuration, self.core.node_id
-        if not self.is_wanted() or configuration.member(own_id) is None:
-            return frozenset()
-        if own_id in configuration.voters:
-            return (configuration.voters | configuration.learners) - {own_id}
-        return configuration.voters
+    def _is_target(self, node_id: NodeId) -> bool:
+        configuration = self.core.configuration
+        pair = {self.core.node_id, node_id}
+        if not self.is_wanted() or len(pair) == 1 or pair.isdisjoint(configuration.voters):
+            return False
+        if not pair <= configuration.voters | configuration.learners:
+            return False
+        # Only its store tells a replacement from the removed process, to which an early connection might lead.
+        return node_id in self.store.peers() or not saved_removal(self.store, node_id)
 
     async def _keep(self, node_id: NodeId) -> None:
         failures = 0
-        while node_id in self._targets():
+        while self._is_target(node_id):
             try:
                 await self.transport._stand_by(node_id)
             except OrbitError:
@@ -74,4 +85,5 @@ class Standby:
             else:
                 failures = 0
                 await asyncio.sleep(self.core.config.heartbeat_interval)
-        del self._tasks[node_id]
+        self.transport._stand_down(node_id)
+        self._kept.remove(node_id)

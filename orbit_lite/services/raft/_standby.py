@@ -7,7 +7,9 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.raft.trust import check_founding, check_peer
 from orbit_lite.services.raft.links import _WHO, Lane, PeerLink, Purpose
 
-__all__ = ["stand_by"]
+__all__ = ["stand_by", "stand_down"]
+
+_PURPOSES = Purpose.CONSENSUS, Purpose.ENTRIES, Purpose.CLIENTS
 
 
 async def stand_by(link: PeerLink, us: RaftConsensus) -> None:
@@ -16,7 +18,7 @@ async def stand_by(link: PeerLink, us: RaftConsensus) -> None:
     One call on each connection shows the peer's server that the connection is Raft's, so that a drain keeps it. The
     answer earns no trust, and saves no store: a lane's first request still checks the peer's identity.
     """
-    for purpose in Purpose.CONSENSUS, Purpose.ENTRIES, Purpose.CLIENTS:
+    for purpose in _PURPOSES:
         lane = link._lane(purpose)
         if lane.channel.is_connected or _is_in_use(lane):
             continue
@@ -26,9 +28,20 @@ async def stand_by(link: PeerLink, us: RaftConsensus) -> None:
             check_peer(said, us.cluster_id, link.node_id, us.store.peers().get(link.node_id))
             check_founding(link.node_id, said.founding, us.founding)
         except OrbitError:
-            if not _is_in_use(lane) and not lane.is_identified:  # or else a request has taken the lane meanwhile
-                link._drop(lane)
+            _drop_if_unused(link, lane)
             raise
+
+
+def stand_down(link: PeerLink) -> None:
+    """Close the connections that no request has used."""
+    for purpose in _PURPOSES:
+        if purpose in link._lanes:
+            _drop_if_unused(link, link._lanes[purpose])
+
+
+def _drop_if_unused(link: PeerLink, lane: Lane) -> None:
+    if not _is_in_use(lane) and not lane.is_identified:
+        link._drop(lane)
 
 
 def _is_in_use(lane: Lane) -> bool:

@@ -174,7 +174,13 @@ class Deployment:
 async def deployed(reserve_port, names="abc", config=NO_ELECTIONS, server_config=None):
     """Yield a cluster whose first member leads. No follower has ever forwarded a write."""
     addresses = {NodeId(name): f"127.0.0.1:{reserve_port()}" for name in names}
-    members = [Member(name, addresses, config, server_config) for name in addresses]
+    async with running([Member(name, addresses, config, server_config) for name in addresses]) as deployment:
+        yield deployment
+
+
+@asynccontextmanager
+async def running(members, before_election=lambda: asyncio.sleep(0)):
+    """Start the members, and yield their cluster as `deployed` does."""
     tasks = []
     async with AsyncExitStack() as cleanup:
         for member in members:
@@ -182,10 +188,11 @@ async def deployed(reserve_port, names="abc", config=NO_ELECTIONS, server_config
             await member.start()
         try:
             deployment = Deployment(members, tasks)
+            await before_election()
             await elect(members[0].node)
             await deployment.write(members[0])
             await until(lambda: all(member.journal.entries for member in members))
-            await asyncio.sleep(10 * config.heartbeat_interval)  # a cluster runs for a while before its first deploy
+            await asyncio.sleep(0.7)  # a cluster runs for a while before its first deploy
             yield deployment
         finally:
             for task in tasks:

@@ -3,11 +3,15 @@ result. No acknowledged write is lost or applied twice. Each stop ends within it
 """
 
 import asyncio
+import sys
 
 import pytest
 
+from orbit_lite import NodeId
 from orbit_lite.rpc import DrainResult
-from tests.laws.members.deployment import PATIENCE, deployed, until
+from tests import needs
+from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, deployed, running, until
+from tests.laws.members.test_stale_names import HOSTS, MOVED, Names
 
 pytestmark = pytest.mark.usefixtures("idle_time")
 
@@ -126,3 +130,28 @@ async def test_members_that_return_take_writes_while_the_leader_still_drains(res
 
         await until(lambda: not leader.node.is_leader())
         assert not call.done()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+@needs.asyncio_loop
+async def test_a_deploy_works_after_names_have_pointed_to_each_others_old_addresses(reserve_port, monkeypatch):
+    async def correct_names_late():
+        await until(lambda: len(names.asked) > 20)
+        names.update(MOVED)
+        await asyncio.sleep(1.5)
+
+    names, port = Names(monkeypatch), reserve_port()
+    addresses = {NodeId(host): f"{host}:{port}" for host in HOSTS}
+    members = [Member(name, addresses, NO_ELECTIONS, None) for name in addresses]
+    for member in members:
+        member.address = f"{MOVED[member.name.key]}:{port}"
+    async with running(members, correct_names_late) as cluster:
+        leader, follower, other = members
+        leaving = Leaving(cluster, follower, "drain")
+        await leaving.prepare()
+        await leaving.begin()
+
+        await leader.stop()
+
+        await cluster.write(other)
+        await leaving.end()

@@ -6,7 +6,7 @@ import pytest
 
 from orbit_lite import NodeId, OrbitError
 from orbit_lite.errors import DrainingError
-from orbit_lite.rpc import Channel, ConnectionPool, DrainResult, ServerConfig
+from orbit_lite.rpc import Channel, ConnectionPool, DrainResult, ServerConfig, deadline_scope
 from orbit_lite.services.raft._standby import stand_by
 from orbit_lite.services.raft.links import IDENTIFY, PeerLink
 from tests.laws.members.deployment import WRITE, deployed, until
@@ -74,3 +74,36 @@ async def test_standing_by_keeps_no_connection_to_another_member_and_trusts_nobo
 
         await until(lambda: peer.server.connections == before + 3)
         assert right.identified_as is None
+
+
+async def test_no_connection_stands_by_for_a_removed_member_or_for_an_unknown_store_of_its_name(reserve_port):
+    def is_connected():
+        return any(lane.channel.is_connected for lane in follower.transport._links[removed.name]._lanes.values())
+
+    async with deployed(reserve_port) as cluster:
+        leader, follower, removed = cluster.members
+        await until(is_connected)
+
+        await leader.node.remove_node(removed.name)
+        await until(lambda: not is_connected())
+
+        await leader.node.add_node(removed.name, learner=True)
+        await until(lambda: removed.name in follower.node.get_cluster_nodes())
+        await asyncio.sleep(0.3)
+        assert not is_connected()
+
+
+async def test_standing_by_outlasts_the_deadline_under_which_the_member_has_started(reserve_port):
+    async with deployed(reserve_port, "ab") as cluster:
+        leader, follower = cluster.members
+        await follower.stop()
+        await until(lambda: leader.server.connections == 0)
+
+        with deadline_scope(0):
+            await follower.start()
+        await asyncio.sleep(0.5)
+
+        await until(lambda: leader.server.connections == 3)
+        await cluster.begin_drain(follower)
+        await cluster.begin_drain(leader)
+        await cluster.write(follower)
