@@ -9,6 +9,8 @@ import grpclib.client
 import pytest
 from grpclib.const import Cardinality, Handler
 from grpclib.encoding.base import CodecBase
+from h2.connection import H2Connection
+from hyperframe.frame import PingFrame
 
 from orbit_lite import OrbitError, rpc
 from orbit_lite.errors import Executed
@@ -96,6 +98,19 @@ class Shop(AsyncExitStack):
 
 def call(channel, seconds, name="", *, size=0, path=WORK, timeout=3000, **options):
     return channel.unary_unary(path, f"{seconds} {name}".encode().ljust(size), bytes, timeout=timeout, **options)
+
+
+async def send_raw_call(shop):
+    """Send a call from a client that never answers, resends or closes. Return its reader and writer."""
+    reader, writer = await asyncio.open_connection(HOST, shop.port)
+    shop.callback(writer.close)
+    client = H2Connection()
+    client.initiate_connection()
+    headers = {":method": "POST", ":scheme": "http", ":authority": "shop", ":path": WORK}
+    client.send_headers(1, [*headers.items(), ("content-type", "application/grpc")])
+    client.send_data(1, b"\0\0\0\0\5" + b"0 raw", end_stream=True)
+    writer.write(client.data_to_send())
+    return reader, writer
 
 
 async def until(condition):
@@ -255,12 +270,8 @@ async def test_the_wait_for_a_first_turn_does_not_count_against_the_calls_behind
 @pytest.mark.usefixtures("_either_transport")
 @pytest.mark.parametrize(
     "settings",
-    [
-        {"receive_timeout": 2},
-        {"http2": Http2Config(frame_timeout=2)},
-        {"keep_alive_interval": 10, "keep_alive_timeout": 1},
-    ],
-    ids=["receive_timeout", "frame_timeout", "keep_alive"],
+    [{"receive_timeout": 2}, {"keep_alive_interval": 10, "keep_alive_timeout": 1}],
+    ids=["receive_timeout", "keep_alive"],
 )
 async def test_a_large_request_is_not_timed_out_while_the_server_does_not_read(shop, settings):
     await shop.start(**settings)
@@ -268,6 +279,16 @@ async def test_a_large_request_is_not_timed_out_while_the_server_does_not_read(s
     channel = await shop.busy_channel()
     await asyncio.gather(*(call(channel, 0.05, size=size) for size in [100] * 7 + [400_000] + [100] * 4))
     assert not any(task.done() for task in shop.load)
+
+
+@pytest.mark.parametrize("limit", ["settings_timeout", "frame_timeout"])
+async def test_a_limit_of_http2_runs_only_while_the_server_reads(shop, limit):
+    await shop.start(handshake_timeout=1, http2=Http2Config(**{"settings_timeout": 600, limit: 2}))
+    await shop.overload()
+    reader, writer = await send_raw_call(shop)
+    writer.write(PingFrame().serialize()[:-1])
+    async with asyncio.timeout(ROUND + 10):
+        assert b"None" in await reader.read()
 
 
 async def test_a_stalled_request_times_out_when_the_server_reads_again(shop):
@@ -298,27 +319,26 @@ async def test_a_full_server_does_not_take_a_waiting_connection_for_idle(shop):
     await shop.start(max_connections=21)
     await shop.overload()
     waiting = await in_line(call(await shop.busy_channel(), 0.05))
+    connections = set(shop.server._connections)
     _, writer = await asyncio.open_connection(HOST, shop.port)
     shop.callback(writer.close)
     await waiting
-    assert not any(task.done() for task in shop.load)
+    assert shop.server._connections == connections
 
 
-async def test_a_retired_connection_finishes_its_waiting_calls_and_then_closes(shop):
-    await shop.start()
+async def test_a_retired_connection_finishes_its_waiting_call_and_is_then_closed(shop):
+    await shop.start(http2=Http2Config(settings_timeout=600))
     await shop.overload()
     others = set(shop.server._connections)
-    channel = await shop.busy_channel()
+    reader, _ = await send_raw_call(shop)
+    await until(lambda: any(connection.inbox.is_in_line for connection in shop.server._connections - others))
     (connection,) = shop.server._connections - others
-    waiting = asyncio.gather(*(call(channel, 0.05, "old") for _ in range(2)))
-    await until(lambda: connection.inbox.is_in_line)
     connection.retire()
-    shop.block_loop(1)
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(0.6)
     shop.block_loop(ROUND)
-    await waiting
-    assert shop.begun.count(b"old") == 2
-    await until(lambda: connection.has_closed)
+    async with asyncio.timeout(60):
+        await reader.read()
+    assert b"raw" in shop.begun
 
 
 @pytest.mark.usefixtures("_either_transport")
