@@ -28,6 +28,7 @@ class LoggedServer(Server):
 async def stop(channel: Channel, server: Server) -> None:
     channel.close()
     server.close()
+    await channel.close()
     await server.close()
 """
 
@@ -71,6 +72,13 @@ async def test_awaiting_the_close_of_a_server_waits_for_handlers_and_connections
     assert await server.close() is None
     assert stock.has_cleaned_up
     assert server.connections == 0
+
+
+async def test_awaiting_the_close_of_a_channel_waits_for_its_connection(scene):
+    _, _, channel = scene
+    (connection,) = channel.dialer.connections
+    assert await channel.close() is None
+    assert connection.has_closed
 
 
 async def test_the_plain_calls_act_at_once_and_warn_of_nothing(scene):
