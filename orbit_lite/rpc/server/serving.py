@@ -13,7 +13,6 @@ stopped or died, and clients would wait for a process that never answers.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 import logging
 import re
@@ -571,18 +570,22 @@ class Server:
         finally:
             self._ended(call)
 
-    async def _intercepted(self, call: ServerCall[Any, Any], handler: Callable[[Any], Awaitable[None]]) -> None:
-        async with contextlib.AsyncExitStack() as around:
-            for interceptor in self._interceptors:
-                call._hand_over(to_handler=False)
-                await around.enter_async_context(interceptor(call))
-            call._hand_over(to_handler=True)
-            of_interceptors = tuple(call._closers) if call._closers else ()
-            try:
-                await handler(call)
-            finally:
-                if call._closers:
-                    await call._close_generators(spared=of_interceptors)
+    async def _intercepted(
+        self, call: ServerCall[Any, Any], handler: Callable[[Any], Awaitable[None]], entered: int = 0
+    ) -> None:
+        """Run the handler within all interceptors after the first `entered`. An exit stack would cost more."""
+        if entered < len(self._interceptors):
+            call._hand_over(to_handler=False)
+            async with self._interceptors[entered](call):
+                await self._intercepted(call, handler, entered + 1)
+            return
+        call._hand_over(to_handler=True)
+        of_interceptors = tuple(call._closers) if call._closers else ()
+        try:
+            await handler(call)
+        finally:
+            if call._closers:
+                await call._close_generators(spared=of_interceptors)
 
     def _ended(self, call: ServerCall[Any, Any]) -> None:
         if call.task is None:
