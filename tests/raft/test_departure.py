@@ -1,11 +1,14 @@
 """The hand-over at a stop and at a drain, in virtual time. tests/laws/members/test_deploy.py has real servers."""
 
 import asyncio
-from contextlib import asynccontextmanager
+import random
+from collections import defaultdict
+from contextlib import asynccontextmanager, suppress
+from itertools import count
 
 import pytest
 
-from orbit_lite import ConfigurationError, NodeId, RaftConsensus
+from orbit_lite import ConfigurationError, NodeId, OrbitError, RaftConsensus
 from orbit_lite.errors import Executed
 from orbit_lite.raft import NotLeader, RaftConfig, TransferFailed
 from orbit_lite.storage import MemoryLogStore
@@ -346,3 +349,64 @@ async def test_a_member_without_a_leader_names_a_wrong_machine_at_once_and_count
 
         assert refusal.value.executed is Executed.NO
         assert follower.metrics.proposals_failed == failed + 1
+
+
+# ---------------------------------------------------------------- safety
+
+
+@pytest.mark.seeds(2, of=40)
+@virtual_time
+async def test_drains_and_stops_amid_faults_lose_and_repeat_no_write(seed):
+    async def start(name):
+        journal = journals[name] = Journal()
+        node = RaftConsensus(name, names, config, store=stores[name], machines={"log": journal})
+        node.on_leader_elected(lambda _: node.is_leader() and leaders[node.get_current_term()].add(name))
+        await network.start(node)
+
+    async def use():
+        while True:
+            await asyncio.sleep(chance.random() / 10)
+            node, data = network.nodes[chance.choice(names)], b"%d" % next(numbers)
+            journal, earlier = journals[node.node_id], set(acknowledged)
+            with suppress(OrbitError):
+                await node.read(timeout=1)
+                assert earlier <= set(journal.entries), "a read is stale"
+                await node.propose("log", data, timeout=1)
+                acknowledged.append(data)
+
+    async def restart(name):
+        node = network.nodes[name]
+        if chance.random() < 0.7:
+            await drain(node)
+            await asyncio.sleep(chance.random())
+        await node.stop(hand_over=chance.random() < 0.8)
+        await asyncio.sleep(chance.random() / 2)
+        await start(name)
+
+    chance, numbers = random.Random(seed), count()
+    names = [NodeId(name) for name in chance.choice(["abc", "abcde"])]
+    config, network = RaftConfig(lease_reads=seed % 2 == 0), MemoryNetwork(delay=chance.choice([0.001, 0.03]))
+    stores = {name: MemoryLogStore() for name in names}
+    journals, leaders, acknowledged = {}, defaultdict(set), []
+    for name in names:
+        await start(name)
+    async with asyncio.TaskGroup() as tasks:
+        users = [tasks.create_task(use()) for _ in range(2)]
+        for _ in range(10):
+            await asyncio.sleep(2 * chance.random())
+            network.cut = {(one, other) for one in names for other in names if chance.random() < 0.1}
+            await asyncio.gather(*map(restart, chance.sample(names, chance.randint(1, len(names)))))
+        network.heal()
+        await asyncio.sleep(5)
+        for user in users:
+            user.cancel()
+
+    for name in names:
+        await network.nodes[name].read()
+        assert network.nodes[name].status().fault is None
+        assert set(acknowledged) <= set(journals[name].entries)
+        assert len(journals[name].entries) == len(set(journals[name].entries))
+    assert len(acknowledged) > 20
+    assert all(len(elected) == 1 for elected in leaders.values())
+    for node in list(network.nodes.values()):
+        await network.stop(node)
