@@ -159,6 +159,8 @@ class RetryPolicy:
             return None
         if failures >= self.transport.retry_attempts or not budget.allows:
             return None
+        if limit + self.config.backoff_max < remaining:  # for speed: no delay is longer
+            return limit
         longest_wait = self.backoff.after(failures + 1, 1.0)
         if limit + longest_wait >= remaining:
             return None

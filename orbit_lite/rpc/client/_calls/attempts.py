@@ -69,7 +69,7 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
     """
 
     _refills_budget = True
-    _pause: LimitPause | None = None  # set if the call's attempts count for it
+    _pause: LimitPause | None = None  # set if the current attempt counts for it
     _slow_at = inf  # when the current attempt reaches `attempt_timeout`, even if that does not limit it
     _was_slow = False  # whether an earlier attempt has reached it
 
@@ -170,7 +170,7 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
             return
         now = monotonic()
         is_paused = False
-        if rules.may_pause_limit:
+        if rules.may_pause_limit and (self.count > 1 or self.limit_pause.score):  # else a success would change nothing
             self._pause = self.limit_pause
             self._slow_at = now + setting
             is_paused = self._pause.is_on(now)
@@ -203,11 +203,11 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
         if monotonic() < self._slow_at:
             self._pause.attempt_was_quick()
         else:
-            self._note_slow_attempt(self._pause)
+            self._note_slow_attempt()
 
-    def _note_slow_attempt(self, pause: LimitPause) -> None:
-        if self._was_slow:  # a single attempt may have met just one frozen server or connection
-            pause.retry_was_slow(monotonic(), self.rules.policy.transport.attempt_timeout or 0.0)
+    def _note_slow_attempt(self) -> None:
+        if self._was_slow and self._pause is not None:  # a single attempt may have met just one frozen connection
+            self._pause.retry_was_slow(monotonic(), self.rules.policy.transport.attempt_timeout or 0.0)
         self._was_slow = True
 
     def complete(self, error: OrbitError) -> None:
@@ -223,8 +223,8 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
 
     def _delay_after(self, error: OrbitError) -> float | None:
         """Return the seconds before the next attempt, or None if the call has failed for good."""
-        if self._pause is not None and isinstance(error, TimeoutError):
-            self._note_slow_attempt(self._pause)
+        if isinstance(error, TimeoutError):
+            self._note_slow_attempt()
         has_other = self.channel is not None and self.has_other_endpoint()
         delay = self._get_retries().delay(
             error,

@@ -21,26 +21,30 @@ _MEMORY = 20
 
 
 class LimitPause:
-    """Counts the slow retries of one endpoint or balanced channel."""
+    """Counts the slow retries of one endpoint or balanced channel.
 
-    __slots__ = ("_forgets_at", "_score")
+    Attributes:
+        score: 0 while the server is well.
+    """
+
+    __slots__ = ("_forgets_at", "score")
 
     def __init__(self) -> None:
-        self._score = 0
+        self.score = 0
         self._forgets_at = -inf
 
     def is_on(self, now: float) -> bool:
         """Return whether an attempt that begins now has no limit of its own."""
-        return self._score >= _PAUSING and now < self._forgets_at
+        return self.score >= _PAUSING and now < self._forgets_at
 
     def retry_was_slow(self, now: float, limit: float) -> None:
         """Record a slow retry. `limit` is the setting `attempt_timeout`."""
         if now >= self._forgets_at:
-            self._score = 0
-        self._score = min(_HIGHEST, self._score + _WEIGHT)
+            self.score = 0
+        self.score = min(_HIGHEST, self.score + _WEIGHT)
         self._forgets_at = now + _MEMORY * limit
 
     def attempt_was_quick(self) -> None:
         """Record an attempt that has succeeded within the limit."""
-        if self._score:
-            self._score -= 1
+        if self.score:
+            self.score -= 1
