@@ -227,7 +227,6 @@ async def test_attempts_are_numbered_and_limited_and_the_last_error_describes_al
         assert (error.attempt, error.executed) == (3, Executed.MAYBE), cell
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", RETRYING)
 async def test_each_attempt_has_five_resends_of_its_own(table, name, monkeypatch):
     monkeypatch.setattr("orbit_lite.rpc.client.call.REFUSED", Backoff(0.0))
@@ -238,6 +237,7 @@ async def test_each_attempt_has_five_resends_of_its_own(table, name, monkeypatch
         assert [dict(head).get(NUMBER) for head in server.heads] == [None] * 6 + ["1"] * 6, cell
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RETRYING)
 async def test_attempt_timeout_limits_the_unary_calls_of_every_stub(table, name):
     cells = await table(name, "stall", kinds=[Cardinality.UNARY_UNARY], attempt_timeout=2.0)
