@@ -267,6 +267,7 @@ SHELLS = {
     "orbit_lite.rpc.client._calls.attempts",
     "orbit_lite.rpc.client._calls.driven",
     "orbit_lite.rpc.client._calls.stream",
+    "orbit_lite.rpc.client._calls.upload",
     "orbit_lite.rpc.client._grpclib.call",
     "orbit_lite.rpc.client._loop_thread",
     "orbit_lite.rpc.client.admission",
