@@ -64,12 +64,14 @@ async def check_cut(echo, call, kind, source):
     assert echo.whole_uploads == [["word", "word"]]
 
 
+@pytest.mark.usefixtures("idle_time")
 @pytest.mark.parametrize("kind", UPLOADS)
 @pytest.mark.parametrize(("client", "stub"), [*CELLS, ("channel", "open_call"), ("aio", "ours")])
 async def test_an_upload_ends_at_its_deadline_while_its_generator_waits(echo, client, stub, kind):
     await check_cut(echo, await connect(echo, client, stub), kind, Source())
 
 
+@pytest.mark.usefixtures("idle_time")
 @pytest.mark.parametrize("kind", UPLOADS)
 @pytest.mark.parametrize("make", [lambda: Source(0), Swallowing, Failing])
 @pytest.mark.parametrize("client", ["channel", "pool"])
@@ -82,6 +84,7 @@ async def test_a_generator_that_never_waits_is_closed_too(echo, stub, kind):
     await check_cut(echo, await connect(echo, "channel", stub), kind, Source(10**9))
 
 
+@pytest.mark.usefixtures("idle_time")
 async def test_an_upload_with_grpclibs_listeners_ends_at_its_deadline(echo):
     async def listener(event):
         pass
