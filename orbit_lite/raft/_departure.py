@@ -13,6 +13,7 @@ from contextlib import suppress
 from orbit_lite.errors import OrbitError
 from orbit_lite.raft.core.errors import TransferFailed
 from orbit_lite.raft.core.messages import Outgoing, Role, TimeoutNowRequest
+from orbit_lite.raft.core.quorum import is_majority
 from orbit_lite.raft.driver import Driver
 from orbit_lite.raft.operations import Operations
 
@@ -20,7 +21,7 @@ __all__ = ["Departure", "Ports"]
 
 #: Most seconds for a hand-over. The promise is half a second, which must also cover late timers.
 _LIMIT = 0.45
-#: Seconds between two checks of whether the successor's first entry has arrived.
+#: Seconds between two checks of what has no event: a failed dial, or the successor's first entry.
 _POLL = 0.005
 #: Most seconds between two hand-overs of a draining leader that has found no successor.
 _RETRY = 1.0
@@ -64,6 +65,7 @@ class Departure:
         self._stopping: asyncio.Task[None] | None = None
         self._has_tried = asyncio.Event()  # set once the drain's first hand-over has ended
         self._asked_at = -math.inf  # see `_deadline`
+        self._asked_in_term = 0
 
     async def drain(self, grace: float) -> None:
         """Avoid leading until `resume`. Return when the node's port may close, after `grace` seconds at the latest."""
@@ -121,8 +123,8 @@ class Departure:
         """Try once to let another voter lead. A leader that finds no successor leads on."""
         driver, core = self._driver, self._core
         deadline = self._deadline()
-        while core.role is Role.CANDIDATE and driver.now() < deadline:
-            await driver.changes.wait(deadline - driver.now())
+        while self._awaits_votes() and driver.now() < deadline:
+            await driver.changes.wait(_POLL)
         if core.role is not Role.LEADER or driver.now() >= deadline:
             return
         operations = Operations(driver, is_leaving=True)
@@ -138,14 +140,22 @@ class Departure:
             while not driver.is_stopping and core.log.last_term < core.term and driver.now() < deadline:
                 await driver.changes.wait(_POLL)
 
+    def _awaits_votes(self) -> bool:
+        """Return whether this node campaigns, and can reach enough voters to win."""
+        core = self._core
+        voters = core.configuration.voters
+        return core.role is Role.CANDIDATE and is_majority(voters, set(voters) - self._driver.peer_errors.keys())
+
     def _deadline(self) -> float:
         """Return when a hand-over that begins now must end.
 
-        Hand-overs share one limit while no voter answers, so that a stop does not wait again after a drain has.
+        The hand-overs of a term share one limit while no voter answers, so that a stop does not wait again.
         """
-        leadership = self._core.leadership
-        if leadership is None or any(voter.last_contact >= self._asked_at for voter in leadership.voters):
+        core = self._core
+        voters = () if core.leadership is None else core.leadership.voters
+        if core.term != self._asked_in_term or any(voter.last_contact >= self._asked_at for voter in voters):
             self._asked_at = self._driver.now()
+            self._asked_in_term = core.term
         return self._asked_at + _LIMIT
 
     async def _insist(self, operations: Operations, deadline: float) -> None:

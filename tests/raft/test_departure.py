@@ -10,7 +10,7 @@ import pytest
 
 from orbit_lite import ConfigurationError, NodeId, OrbitError, RaftConsensus
 from orbit_lite.errors import Executed
-from orbit_lite.raft import NotLeader, RaftConfig, TransferFailed
+from orbit_lite.raft import NotLeader, RaftConfig, Role, TimeoutNowRequest, TransferFailed
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
@@ -201,6 +201,22 @@ async def test_a_successor_that_stops_during_its_election_hands_over_in_turn():
         await asyncio.gather(stopping, chosen[0].stop())
 
         assert await seconds_for(followers[0].propose("log", b"x")) < 0.05
+
+
+@pytest.mark.parametrize("others", ["stopped", "frozen"])
+@virtual_time
+async def test_a_successor_that_cannot_win_waits_no_longer_than_a_leader(others):
+    async with cluster() as (network, leader, successor, other):
+        if others == "frozen":
+            network.frozen = leader.node_id, other.node_id
+        else:
+            network.isolate(successor.node_id)
+        await successor.handle(TimeoutNowRequest(leader.get_current_term(), leader.node_id))
+
+        seconds = await seconds_for(drain(successor)) + await seconds_for(successor.stop())
+
+        assert successor.core.role is Role.CANDIDATE
+        assert seconds < (0.5 if others == "frozen" else 0.02)
 
 
 # ---------------------------------------------------------------- drain
