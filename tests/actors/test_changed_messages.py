@@ -230,7 +230,7 @@ def test_todays_default_tells_the_form_of_a_saved_default(annotation):
     def load(labels, default):
         saved = {"labels": labels} if annotation is Refund else {"Refund": {"labels": labels}}
         binding = binding_with(Refund(labels=Struct(default)), annotation)
-        return load_defaults(binding, {"options": saved})["options"].labels.to_dict()
+        return load_defaults(binding, {"options": saved}, {})["options"].labels.to_dict()
 
     assert load({"fields": {}}, default={}) == {}
     assert load({"fields": {}}, default={"fields": {}}) == {"fields": {}}
@@ -240,7 +240,7 @@ def test_todays_default_tells_the_form_of_a_saved_default(annotation):
 
 
 def test_a_default_that_0_10_0_would_refuse_is_not_saved():
-    assert defaults_of(binding_with(Struct({"fields": {}}))) == {}
+    assert defaults_of(binding_with(Struct({"fields": {}}))) == ({}, {})
 
 
 def test_a_default_raises_no_doubt_about_the_upgrades_of_its_class(doubts):
@@ -261,11 +261,11 @@ def test_a_default_raises_no_doubt_about_the_upgrades_of_its_class(doubts):
             async def visit(self) -> None: ...
 
         binding = binding_with(cls(500))
-        assert load_defaults(binding, defaults_of(binding)) == {"options": cls(500)}
+        assert load_defaults(binding, *defaults_of(binding)) == {"options": cls(500)}
     assert doubts == []
 
 
 def test_a_renamed_field_of_a_default_without_messages_is_not_lost():
     plan = make_dataclass("Plan", [("cents", int, 0)])
     with pytest.raises(SerializationError, match="would lose `amount`"):
-        load_defaults(binding_with(plan(500)), {"options": {"amount": 500}})
+        load_defaults(binding_with(plan(500)), {"options": {"amount": 500}}, {})

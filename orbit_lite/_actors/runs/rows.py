@@ -91,7 +91,7 @@ class RunRow(Row):
             *("ticket", "has_claims", "within", "placement"),
             *("followers", "children", "look", "failed_at", "has_timed_out", "retried", "deploy"),
             *("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by", "unfit"),
-            *("key", "stamps", "stamp", "launcher", "defaults", "has_order"),
+            *("key", "stamps", "stamp", "launcher", "defaults", "has_order", "default_stamps"),
         }
     )
     PARSERS: ClassVar = {
@@ -151,6 +151,8 @@ class RunRow(Row):
     stamp: str = ""
     #: The arguments that its caller has left out.
     defaults: dict[str, Any] = field(default_factory=dict)
+    #: The `Form.stamp` of each default that is no plain JSON. Releases up to 0.11.0 drop them when they write the row.
+    default_stamps: dict[str, str] = field(default_factory=dict)
     #: `asyncio.wait` gives its code sets that keep their order.
     has_order: bool = False
     #: It has paused once, because the Python on which it began is unknown.

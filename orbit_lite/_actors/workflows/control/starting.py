@@ -77,7 +77,7 @@ async def new_run(
     run.launcher = await host.engine.launchers.of_new_run(parent)
     run.key = key if reservation_id(key) else ""
     run.stamps = stamps
-    run.defaults = defaults_of(binding)
+    run.defaults, run.default_stamps = defaults_of(binding)
     run.has_order = True
     if parent is not None:
         run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]

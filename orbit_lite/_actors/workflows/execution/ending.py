@@ -143,7 +143,7 @@ class Ending:
             run.first = ledger.next_number + 1  # the keys of steps must differ, also after a round without any
             run.began = host.now()
             run.stamps = binding.method.stamps(values)
-            run.defaults = defaults_of(binding)
+            run.defaults, run.default_stamps = defaults_of(binding)
             run.has_order = True
             host.rows.save(run)
             return await host.rows.purge(run)

@@ -15,13 +15,14 @@ from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError, SerializationError
 
 
-def defaults_of(binding: Binding) -> dict[str, Any]:
-    """Return the defaults of the parameters that a call leaves out, as JSON values by name.
+def defaults_of(binding: Binding) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the defaults of the parameters that a call leaves out, as JSON values by name, and their stamps by name.
 
     A default that does not survive the conversion to JSON and back is omitted.
     """
     method = binding.method
     saved = {}
+    stamps = {}
     for parameter in binding.left_out:
         name = parameter.name
         default = parameter.default
@@ -31,7 +32,9 @@ def defaults_of(binding: Binding) -> dict[str, Any]:
             loaded = value if form is None else _read_back(form, name, value)
             if type(loaded) is type(default) and loaded == default:
                 saved[name] = value
-    return saved
+                if form is not None and form.plain is None:
+                    stamps[name] = form.stamp()
+    return saved, stamps
 
 
 def _read_back(form: Form, name: str, value: Any) -> Any:
@@ -41,27 +44,37 @@ def _read_back(form: Form, name: str, value: Any) -> Any:
     return _reading(form, name, value, BLANK)
 
 
-def load_defaults(binding: Binding, saved: dict[str, Any]) -> dict[str, Any]:
+def load_defaults(binding: Binding, saved: dict[str, Any], stamps: dict[str, str]) -> dict[str, Any]:
     """Convert a run's saved defaults back to Python values, for the parameters that the call still leaves out.
 
     Raises OrbitError if a value no longer fits its parameter's annotation.
     """
-    parameters = [parameter for parameter in binding.left_out if parameter.name in saved]
-    return {parameter.name: _load(binding.method, parameter, saved[parameter.name]) for parameter in parameters}
+    return {
+        parameter.name: _load(binding.method, parameter, saved[parameter.name], stamps.get(parameter.name))
+        for parameter in binding.left_out
+        if parameter.name in saved
+    }
 
 
-def _load(method: Method, parameter: Parameter, value: Any) -> Any:
+def _load(method: Method, parameter: Parameter, value: Any, stamp: str | None) -> Any:
     name = parameter.name
     form = form_of_parameter(method, name)
     value = json_copy(value, name)
     if form is None:
         return value
-    stamp = None
+    return form.load(value, name, stamp=stamp or _substitute_stamp(form, parameter, value), is_for_work=True)
+
+
+def _substitute_stamp(form: Form, parameter: Parameter, value: Any) -> str | None:
+    """Return the stamp with which to read a default that has none, as releases up to 0.11.0 save it.
+
+    The stamp counts no upgrades, so loading warns of an upgrade that might apply. Raises SerializationError.
+    """
     if form.conversion.has_messages:
-        stamp = _stamp_of(form, parameter, value)
-    elif _may_lose_a_field(form, name, value):
-        stamp = BLANK  # only a value with a stamp is checked for renamed fields
-    return form.load(value, name, stamp=stamp, is_for_work=True)
+        return _form_of_messages(form, parameter, value)
+    has_upgrades = any(any(owners.values()) for owners in form.conversion.owners)
+    # Only a value with a stamp is checked for upgrades and for renamed fields.
+    return BLANK if has_upgrades or _may_lose_a_field(form, parameter.name, value) else None
 
 
 def _may_lose_a_field(form: Form, name: str, value: Any) -> bool:
@@ -75,15 +88,15 @@ def _may_lose_a_field(form: Form, name: str, value: Any) -> bool:
     return bool(run.loss())
 
 
-def _stamp_of(form: Form, parameter: Parameter, value: Any) -> str:
+def _form_of_messages(form: Form, parameter: Parameter, value: Any) -> str:
     """Return a stamp that says in which form a default's messages were saved. Raises SerializationError.
 
-    Defaults have no stamp of their own, and release 0.9.0 saved a Struct in another form. Today's default decides.
+    Release 0.9.0 saved a Struct in another form. Today's default decides.
     """
     name = parameter.name
     with suppress(OrbitError):
         if form.dump(parameter.default, name) == value:
-            return form.stamp()
+            return PROTOBUF_JSON
     readings = {}
     for stamp in (PROTOBUF_JSON, DATACLASS_STRUCT):
         with suppress(OrbitError):

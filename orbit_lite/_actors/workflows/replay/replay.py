@@ -174,7 +174,8 @@ class Replay:
         self.results = Results(run, method.function.__module__, program, loop.onsets, timeline)
         self._outcomes = Outcomes(rows, history, timeline)
 
-        code = binding.call(instance, arguments, run.defaults and load_defaults(binding, run.defaults))
+        defaults = run.defaults and load_defaults(binding, run.defaults, run.default_stamps)
+        code = binding.call(instance, arguments, defaults)
         #: The task of the workflow's method.
         self.main = loop.begin(code, self.maker.start_timer, self.maker.note_visit)
         self._run_code()
