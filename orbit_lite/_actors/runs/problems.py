@@ -10,9 +10,15 @@ from enum import Enum, auto
 from typing import Final
 
 from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import RunState
 
 _UNKNOWN_UPGRADE: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
 _RETRYING_STEP: Final = "the step"
+
+#: Follows the advice to deploy other code. A change of another package than the actor's own wakes no run.
+RESUME_ADVICE: Final = (
+    "If a run stays paused, as after a change of only an installed package, use `orbit-lite workflows resume`"
+)
 
 
 class Problem(Enum):
@@ -29,6 +35,13 @@ class Problem(Enum):
 def problem_of_paused(run: RunRow) -> Problem:
     """Return why a run is paused."""
     return Problem.UNKNOWN_UPGRADE if _UNKNOWN_UPGRADE in run.problem else Problem.OTHER
+
+
+def needs_only_code(run: RunRow) -> bool:
+    """Return whether a run is paused only until code fits it. To resume such a run decides nothing, so it is safe."""
+    if run.status is not RunState.PAUSED or not run.unfit:
+        return False
+    return not run.disputed and not run.blocked_by and problem_of_paused(run) is Problem.OTHER
 
 
 def problem_of_waiting(run: RunRow) -> Problem:

@@ -22,6 +22,7 @@ from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
 from orbit_lite._actors.runs.layout import INBOX, RUNS, SIGNALS, STEPS
+from orbit_lite._actors.runs.problems import RESUME_ADVICE, needs_only_code
 from orbit_lite._actors.runs.rows import RunRow, Signal, StepRow
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.state import StateCodec
@@ -29,6 +30,7 @@ from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.replay.contexts import workflow_context
+from orbit_lite._actors.workflows.replay.mismatches import MismatchKind
 from orbit_lite._actors.workflows.replay.proof import foretell, replayed
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._admin.data.exporting import TRANSACTION
@@ -36,7 +38,7 @@ from orbit_lite._admin.data.import_checks import check_call, read_collection
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_result
-from orbit_lite._values.changes.stamps import BLANK, INPUT, on_doubt, word_for
+from orbit_lite._values.changes.stamps import BLANK, INPUT, UNDECIDED, on_doubt, word_for
 from orbit_lite._values.fields import is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.record import hidden_stamp
@@ -302,7 +304,7 @@ class Check:
                 )
             )
         except OrbitError as error:
-            self._note(subject, error.message)
+            self._note(subject, _with_resume_advice(error.message))
             return
         try:
             raised = replay.main.exception() if replay.main.done() and not replay.main.cancelled() else None
@@ -313,10 +315,14 @@ class Check:
                 replay.mismatch or run.status != "running"
             ):  # a running one may be about to fail
                 self._note(subject, f"the code raises {raised!r}")
+            elif replay.mismatch and replay.mismatch.kind is MismatchKind.OTHER_CODE:
+                self._note(subject, _with_resume_advice(replay.mismatch.text))
             elif replay.mismatch:
                 self._note(subject, replay.mismatch.text)
             else:
                 await self._check_data(subject, replay)
+                if needs_only_code(run):
+                    self._note(subject, f"it is paused, and this code fits it. {RESUME_ADVICE}", is_warning=True)
         finally:
             replay.close()
 
@@ -337,6 +343,11 @@ class Check:
                     "size has changed, the run will skip or repeat work"
                 )
                 self._note(subject, problem, is_warning=True)
+
+
+def _with_resume_advice(problem: str) -> str:
+    """Add how a run goes on after the cure of this problem, unless `resume` itself would decide the problem."""
+    return problem if problem.endswith(UNDECIDED) else f"{problem}. {RESUME_ADVICE}"
 
 
 def _classes_near(hosted: ActorType) -> list[type]:

@@ -88,11 +88,18 @@ def note_unknown(cls: Any, unknown: dict[str, Any], saved: Collection[str], run:
 @lru_cache(1024)
 def _doubt(cls: Any, name: str) -> str:
     name = quote(name, 60)
-    return (
-        f"has the field `{name}`, which {cls.__name__} lacks: if it was renamed, give the new field "
-        f'[json_name = "{json_name(name)}"]; if it was removed, add `reserved "{safe_snake_case(name).strip("_")}";`. '
-        "Then generate the code again. If the field is new, update this program"
+    in_schema = (
+        f'if it was renamed, give the new field [json_name = "{json_name(name)}"]; '
+        f'if it was removed, add `reserved "{safe_snake_case(name).strip("_")}";`'
     )
+    if plan_of(cls).lean:
+        cure = f"{in_schema}. Then generate the code again"
+    else:  # betterproto's generator ignores both lines
+        cure = (
+            "put it back into the schema under that name, and generate the code again. "
+            f"Or change from betterproto's generator to `orbit-lite generate`, and then: {in_schema}"
+        )
+    return f"has the field `{name}`, which {cls.__name__} lacks: {cure}. If the field is new, update this program"
 
 
 def _could_hold(cls: Any, field: FieldPlan, value: Any) -> bool:

@@ -11,6 +11,7 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.runs.failures import Failure
+from orbit_lite._actors.runs.problems import RESUME_ADVICE, needs_only_code
 from orbit_lite._actors.runs.rows import CANCEL, RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
 from orbit_lite._actors.workflows.actions import Action
@@ -119,6 +120,8 @@ class Ending:
         else:
             run.advance(RunEvent.PAUSE)
             run.problem = quote(problem, _MAX_PAUSE_PROBLEM)
+            if needs_only_code(run):
+                run.problem += f". {RESUME_ADVICE}"
         write_halt(self._host, run)
         self._leave()
 

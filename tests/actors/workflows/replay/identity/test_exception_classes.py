@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from orbit_lite._actors.runs.problems import RESUME_ADVICE
 from orbit_lite._actors.workflows.replay import failures
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
@@ -87,7 +88,7 @@ async def test_a_moved_class_pauses_the_run_until_its_old_name_is_back(node, mod
     status = await run.status()
     assert status == "paused"
     assert "`old_cards.CardRefused`" in finding
-    assert finding in status.problem
+    assert finding.removesuffix(RESUME_ADVICE) in status.problem
 
     modules.write("old_cards", "from new_cards import CardRefused")
     await run.resume()
