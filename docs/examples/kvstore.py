@@ -9,12 +9,14 @@ A lock expires unless its owner takes it again in time. The owner may not notice
 So a lock comes with a fencing token, and the store refuses a write whose token is no longer the lock's.
 
 Clients send one line of JSON to any member, and get one line back. There is no login, so all ports are on loopback.
+At SIGTERM, a member finishes its running requests, and hands the leadership over.
 """
 
 import argparse
 import asyncio
 import itertools
 import json
+import signal
 import sys
 import time
 import uuid
@@ -83,6 +85,7 @@ class Member:
     def __init__(self, consensus: RaftConsensus, store: Store) -> None:
         self.consensus = consensus
         self.store = store
+        self.requests: set[asyncio.Task[None]] = set()
 
     async def expire_locks(self, term: int) -> None:
         """Count each lock's seconds from when this leader first sees it. So a new leader never ends a lock early."""
@@ -99,7 +102,20 @@ class Member:
                         await self.consensus.propose("store", json.dumps(command).encode())
             await asyncio.sleep(0.1)
 
-    async def serve_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def stop_after(self, stopping: asyncio.Event, listener: asyncio.Server) -> None:
+        """Wait for the event. Then drain before consensus stops, because the running requests need it."""
+        await stopping.wait()
+        listener.close()
+        if self.requests:
+            await asyncio.wait(self.requests, timeout=10)
+        await self.consensus.stop()  # a leader hands over
+
+    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        request = asyncio.create_task(self._serve_client(reader, writer))
+        self.requests.add(request)
+        request.add_done_callback(self.requests.discard)
+
+    async def _serve_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
             try:
                 reply = await self._answer(json.loads(await reader.readline()))
@@ -126,6 +142,9 @@ class Member:
 async def serve(number: int, raft_ports: list[int], client_ports: list[int]) -> None:
     addresses = {NodeId(f"member-{at}"): f"{HOST}:{port}" for at, port in enumerate(raft_ports, 1)}
     me, store = NodeId(f"member-{number}"), Store()
+    stopping = asyncio.Event()
+    with suppress(NotImplementedError):  # on Windows
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
     async with AsyncExitStack() as cleanup:
         log = cleanup.enter_context(SqliteLogStore.open(f"{me.key}.raft"))
         transport = await cleanup.enter_async_context(GrpcRaftTransport(me, addresses))
@@ -135,10 +154,10 @@ async def serve(number: int, raft_ports: list[int], client_ports: list[int]) -> 
         await cleanup.enter_async_context(await start_raft_server(consensus, addresses[me]))
 
         member = Member(consensus, store)
-        await cleanup.enter_async_context(
-            await asyncio.start_server(member.serve_client, HOST, client_ports[number - 1])
-        )
-        await consensus.while_leading(member.expire_locks)
+        listener = await asyncio.start_server(member.accept, HOST, client_ports[number - 1])
+        cleanup.callback(listener.close)
+        cleanup.callback(asyncio.create_task(member.stop_after(stopping, listener)).cancel)
+        await consensus.while_leading(member.expire_locks)  # until consensus stops or fails
         if consensus.failure is not None:
             raise consensus.failure
 

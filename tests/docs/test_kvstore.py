@@ -5,7 +5,7 @@ import json
 import runpy
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -17,7 +17,7 @@ EXAMPLE = runpy.run_path(str(PROGRAM))
 @pytest.mark.slow
 @pytest.mark.pypy
 @pytest.mark.timeout(600)
-async def test_the_store_and_its_locks_survive_a_kill_of_the_leader(tmp_path, reserve_port):
+async def test_the_store_and_its_locks_survive_a_kill_and_a_stop_of_the_leader(tmp_path, reserve_port):
     raft_ports, client_ports = ([reserve_port() for _ in range(3)] for _ in range(2))
     program = [sys.executable, str(PROGRAM), "--raft-ports", ",".join(map(str, raft_ports))]
     program += ["--client-ports", ",".join(map(str, client_ports))]
@@ -66,6 +66,19 @@ async def test_the_store_and_its_locks_survive_a_kill_of_the_leader(tmp_path, re
         assert json.loads(await asyncio.to_thread(subprocess.check_output, [*program, "get", "total"])) == {
             "value": "1"
         }
+
+        leader = (await execute("status"))["leader"][-1]
+        port = client_ports[int(leader) - 1]
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer):
+            since = (await execute("status", [port]))["applied"]  # so the earlier connection is accepted, too
+            processes[leader].terminate()
+            await asyncio.sleep(0.2)
+            put = {"do": "put", "key": "late", "value": "x"}
+            writer.write(json.dumps({"command": put, "client": "late", "since": since}).encode() + b"\n")
+            assert json.loads(await reader.readline()) == {"ok": True}
+        assert await asyncio.to_thread(processes[leader].wait) == 0
+        assert await execute("get", key="late") == {"value": "x"}
 
 
 def test_the_store_refuses_malformed_commands_and_an_expiry_after_a_renewal():
