@@ -23,12 +23,25 @@ def descriptors_of(services: Iterable[Servable]) -> list[bytes]:
         sets = list(_of_generated_packages(service)) or list(_of_google_protobuf(service))
         if not sets:
             _log.warning(
-                "reflection cannot describe %s: its generated package has no descriptors.binpb. "
-                "`orbit-lite generate` writes that file, and so does `protoc --include_imports -o`",
+                "reflection cannot describe %s: %s is missing. `orbit-lite generate` writes that file, and so does "
+                "`protoc --include_imports -o`. To put it into a wheel, see docs/grpc/ship.md",
                 type(service).__name__,
+                _expected_file(service),
             )
         found += sets
     return [descriptors for descriptors in dict.fromkeys(found) if descriptors != shipped_descriptors()]
+
+
+def _expected_file(service: Servable) -> str:
+    """Return the path at which a service's descriptors belong, relative to a folder of `sys.path`."""
+    bases = [base for base in type(service).__mro__ if "__mapping__" in vars(base)]
+    method_path = next(iter(service.__mapping__()), None)
+    if not bases or method_path is None:
+        return "descriptors.binpb"
+    # A generated module's name is that of its output folder, followed by that of its protobuf package.
+    depth = method_path.split("/")[1].count(".")
+    parts = bases[-1].__module__.split(".")
+    return "/".join([*parts[: max(len(parts) - depth, 0)], "descriptors.binpb"])
 
 
 def _of_generated_packages(service: Servable) -> Iterator[bytes]:

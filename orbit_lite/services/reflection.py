@@ -191,7 +191,8 @@ class _Reflection(ClosingService):
             case "file_containing_symbol" | "all_extension_numbers_of_type":
                 file = self._catalogue.file_declaring(value)
                 if file is None:
-                    return _failure(proto, Status.NOT_FOUND, f"no file here declares {quote(value)!r}")
+                    reason = ": the server has that service, but not its descriptors" if value in self._services else ""
+                    return _failure(proto, Status.NOT_FOUND, f"no file here declares {quote(value)!r}{reason}")
                 if kind == "file_containing_symbol":
                     return self._with_dependencies(proto, file, sent)
                 numbers = sorted(self._catalogue.files_extending(value))

@@ -78,4 +78,4 @@ def test_only_a_service_without_descriptors_gets_a_warning(caplog):
             return {}
 
     assert descriptors_of([SERVICE, Handwritten()]) == []
-    assert [record.args for record in caplog.records] == [("Handwritten",)]
+    assert [record.args for record in caplog.records] == [("Handwritten", "descriptors.binpb")]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -14,10 +15,12 @@ from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import connected, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.problems import Problem
-from orbit_lite.errors import ConnectError, ConversionError, Executed, IoError, ParseError, quote
+from orbit_lite.errors import ConnectError, ConversionError, Executed, IoError, OrbitError, ParseError, Status, quote
 
 if TYPE_CHECKING:
+    from orbit_lite.codec.descriptors import DescriptorPool
     from orbit_lite.model import Json
+    from orbit_lite.services import ReflectionClient
 
 __all__ = ["call", "parse_header", "read_data", "split_method"]
 
@@ -26,6 +29,18 @@ _WEB_HINT = (
     "name the server's port for native gRPC, as HOST:PORT or https://HOST:PORT. "
     "AsgiServer and --http-port also take JSON from curl: curl --json '{}' URL/package.Service/Method"
 )
+_DESCRIPTORS_HINT = (
+    "the name is right, but the server cannot describe that service. "
+    "A server of orbit-lite needs the file descriptors.binpb of its generated package: see docs/grpc/ship.md"
+)
+
+
+class _UndescribedError(Exception):
+    """A server lists a service, but its reflection has answered with `error` when it was asked for the descriptors."""
+
+    def __init__(self, error: OrbitError) -> None:
+        super().__init__(error)
+        self.error = error
 
 
 @click.command(short_help="Call a method of any gRPC server, by reflection.")
@@ -82,6 +97,8 @@ def call(
             run(_call(address, what, read_data(data), metadata, timeout=timeout, as_json=as_json))
         else:
             raise click.UsageError(f"unexpected argument {symbol!r}; pass the request by --data")
+    except _UndescribedError as undescribed:
+        return Problem.of(undescribed.error, hint=_DESCRIPTORS_HINT).show(as_json=as_json)
     except ConnectError as error:
         from orbit_lite.rpc.client.dial import _WEB_ADVICE
 
@@ -152,6 +169,18 @@ def parse_header(text: str) -> tuple[str, str | bytes]:
 # ---------------------------------------------------------------- reflection
 
 
+async def _pool_for(reflection: ReflectionClient, *symbols: str) -> DescriptorPool:
+    """Return the descriptors of these symbols. Raises OrbitError, and _UndescribedError."""
+    try:
+        return await reflection.pool_for(*symbols)
+    except OrbitError as error:
+        if error.code is Status.NOT_FOUND:
+            with suppress(OrbitError):
+                if set(symbols) <= set(await reflection.list_services()):
+                    raise _UndescribedError(error) from None
+        raise
+
+
 async def _reflect(
     address: str, what: str, symbol: str | None, metadata: Sequence[tuple[str, str | bytes]], timeout: float
 ) -> tuple[object, str]:
@@ -162,11 +191,11 @@ async def _reflect(
         reflection = ReflectionClient(channel, timeout=timeout)
         names = [symbol] if symbol else list(await reflection.list_services())
         if what == "describe":
-            pool = await reflection.pool_for(*names)
+            pool = await _pool_for(reflection, *names)
             declarations = {name: pool.describe(name) for name in names}
             return declarations, "\n\n".join(declarations.values())
         if symbol is not None:
-            pool = await reflection.pool_for(symbol)
+            pool = await _pool_for(reflection, symbol)
             names = [method.path.removeprefix("/") for method in pool.service(symbol).methods]
         return names, "\n".join(names)
 
@@ -189,7 +218,7 @@ async def _call(
 
     service, method_name = split_method(name)
     async with connected(address, timeout, metadata) as channel:
-        pool = await ReflectionClient(channel, timeout=timeout).pool_for(service)
+        pool = await _pool_for(ReflectionClient(channel, timeout=timeout), service)
         method = pool.service(service).method(method_name)
         if method.client_streaming:
             raise ParseError(f"{service}/{method_name} takes a stream of requests; call can only send a single one")

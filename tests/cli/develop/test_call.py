@@ -14,7 +14,8 @@ import pytest
 
 from orbit_lite.cli._develop.call import parse_header, read_data, split_method
 from orbit_lite.errors import ParseError
-from orbit_lite.rpc import AsgiServer
+from orbit_lite.rpc import AsgiServer, Server
+from orbit_lite.services import reflection_services
 from tests.rpc.web.hosting import hosted
 
 Orbit = Callable[..., Any]
@@ -52,6 +53,18 @@ async def test_a_port_for_plain_http_gets_only_advice_that_works(orbit, scheme):
     assert "needs server reflection" in told.err
     assert "port for native gRPC" in told.err
     assert "grpc-web+" not in told.err
+
+
+async def test_a_service_without_descriptors_is_not_taken_for_a_wrong_name(orbit):
+    async with Server(reflection_services(["shop.Shop"])) as server:
+        await server.start("127.0.0.1", 0)
+        address = f"127.0.0.1:{server.port}"
+        for arguments in ["shop.Shop/Buy"], ["list", "shop.Shop"], ["describe"]:
+            told = await asyncio.to_thread(orbit, "call", address, *arguments)
+            assert told.status == 1
+            assert "has that service, but not its descriptors" in told.err
+            assert "descriptors.binpb of its generated package: see docs/grpc/ship.md" in told.err
+        assert "correct the name" in (await asyncio.to_thread(orbit, "call", address, "shop.Shopp/Buy")).err
 
 
 def test_without_a_symbol_all_services_are_described(orbit: Orbit, node: dict[str, Any]) -> None:
