@@ -330,7 +330,8 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1800": Explanation(
         "IoError",
-        "A file or a port cannot be used. The message has the system's reason.",
+        "A file or a port cannot be used. The message has the system's reason. If a server cannot listen, the error "
+        "is also an `OSError`, with the system's `errno`.",
         "",
         "Check that the path exists and that you may write to it, or choose a free port with `--grpc-port`.",
     ),
