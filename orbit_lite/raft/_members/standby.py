@@ -44,11 +44,12 @@ class Standby:
     Each member is dialled in a task of its own, so that a silent member delays no other.
 
     Attributes:
+        links: the node's transport.
         is_wanted: returns whether connections should be open now.
     """
 
     core: RaftCore
-    transport: StandbyTransport
+    links: StandbyTransport
     store: LogStore
     spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]
     is_wanted: Callable[[], bool]
@@ -78,12 +79,12 @@ class Standby:
         failures = 0
         while self._is_target(node_id):
             try:
-                await self.transport._stand_by(node_id)
+                await self.links._stand_by(node_id)
             except OrbitError:
                 failures += 1
                 await asyncio.sleep(_REDIAL.after(failures, 0.5))
             else:
                 failures = 0
                 await asyncio.sleep(self.core.config.heartbeat_interval)
-        self.transport._stand_down(node_id)
+        self.links._stand_down(node_id)
         self._kept.remove(node_id)
