@@ -41,6 +41,10 @@ class ListenError(IoError, OSError):
         make, arguments, state = super().__reduce__()
         return make, arguments, {**state, "errno": self.errno, "strerror": self.strerror}
 
+    def __setstate__(self, state: dict[str, Any] | None) -> None:
+        for name, value in (state or {}).items():  # PyPy would put `errno` into `__dict__`, where it has no effect
+            setattr(self, name, value)
+
 
 ListenError.__name__ = IoError.__name__  # for logs, and for programs that compare it
 
