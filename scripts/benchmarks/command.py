@@ -31,6 +31,7 @@ from benchmarks.actors.tasks import tasks
 from benchmarks.actors.workflows import runs, workflows
 from benchmarks.cluster import backlog
 from benchmarks.cluster.containers import containers
+from benchmarks.cluster.deploy import deploy
 from benchmarks.cluster.directory import directory
 from benchmarks.cluster.distance import distance
 from benchmarks.cluster.etcd import etcd
@@ -94,6 +95,7 @@ SCENARIOS = {
     "startup": startup,
     "first-reply": first_reply,
     "raft": raft,
+    "deploy": deploy,
     "distance": distance,
     "etcd": etcd,
     "directory": directory,

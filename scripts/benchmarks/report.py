@@ -90,6 +90,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("p50_us", "p50 µs", 0),
         ("p99_us", "p99 µs", 0),
     ),
+    "deploy": (("s", "longest pause, s", 2), ("puts", "puts", 0), ("failed", "failed", 0), ("lost", "lost", 0)),
     "distance": (("s", "seconds", 2), ("bytes", "bytes ÷ payload", 3), ("elections", "elections", 0)),
     "etcd": (("client_us", "client CPU µs", 1), ("calls_per_s", "per second", 0)),
     "directory": (
@@ -168,6 +169,7 @@ PEER = {
     "drop-in": "grpcio",
     "threads": "grpcio",
     "raft": "etcd",
+    "deploy": "etcd",
     "distance": "etcd",
     "etcd": "python-etcd3",
     "actors": "ray",

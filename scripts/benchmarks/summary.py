@@ -14,7 +14,7 @@ from statistics import fmean
 from benchmarks import expectations, headline
 from benchmarks.actors import actors, durable, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT
-from benchmarks.cluster import containers, distance, failover, raft
+from benchmarks.cluster import containers, deploy, distance, failover, raft
 from benchmarks.network import (
     costs,
     failed_calls,
@@ -180,6 +180,7 @@ TABLES = {
         Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
         Figure("puts/s, 1 in flight", "raft", raft.case(1), peers=(raft.ETCD,)),
     ),
+    deploy.SCENARIO: tuple(Figure(day, deploy.SCENARIO, day, "s") for day in deploy.DAYS),
     "distance": tuple(
         Figure(f"{case}: {heading}", distance.SCENARIO, case, metric, (raft.ETCD,))
         for case in distance.CASES
@@ -217,6 +218,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
             pythons.SCENARIO: _python_rows(run.results, others),
             COSTS: _cost_rows(run.results),
             RETRIES: _retry_rows(run.results),
+            deploy.SCENARIO: _deploy_rows(run.results),
         }.get(marked[2], _rows(figures, run.results, others))
         lines = "".join(f"| {' | '.join(row)} |\n" for row in cells)
         return f"{marked[1]}\n{lines}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
@@ -337,6 +339,21 @@ def _retry_rows(results: Results) -> Iterator[list[str]]:
         calls = sum(rounds(fault, failed_calls.POOL, "calls"))
         if calls:  # a quick run leaves faults out
             yield [fault, f"{calls:,.0f}", *(cell(fault, client) for client in contenders)]
+
+
+def _deploy_rows(results: Results) -> Iterator[list[str]]:
+    """Yield each day's pauses, and the puts that orbit-lite has failed or lost in all rounds together."""
+    contenders = results.contenders(deploy.SCENARIO)
+
+    def pause(day: str, contender: str) -> str:
+        found = Spread.of(results.get(deploy.SCENARIO, day, contender, "s"))
+        return f"{found.median:.2f} ({found.low:.2f}–{found.high:.2f})"
+
+    yield ["day", *contenders, "our puts", "failed", "lost"]
+    yield ["---", *["---:"] * (len(contenders) + 3)]
+    for day in results.cases(deploy.SCENARIO):
+        counts = (sum(results.get(deploy.SCENARIO, day, OURS, metric)) for metric in ("puts", "failed", "lost"))
+        yield [day, *(pause(day, contender) for contender in contenders), *(f"{count:,.0f}" for count in counts)]
 
 
 def _cost_rows(results: Results) -> Iterator[list[str]]:

@@ -29,7 +29,7 @@ from benchmarks.actors import (
     rows,
     workflows,
 )
-from benchmarks.cluster import containers, raft, raft_side
+from benchmarks.cluster import containers, deploy, raft, raft_side
 from benchmarks.load import open_loop, turns
 from benchmarks.network import cost_chart, costs, failed_calls, failed_calls_side, foreign, ladder, pythons
 from benchmarks.operations import data
@@ -468,6 +468,15 @@ def test_the_table_of_failed_calls_shows_the_loss_of_a_single_round():
     table = summary.renewed("<!-- scripts/bench writes retries -->\n<!-- to here -->", run, "")
     assert "| fault | calls | pool | balanced channel | grpcio |" in table
     assert "| down for 300 ms | 1,200 | 7 (1.23) | 0 (1.00) | 3 (1.10) |" in table
+
+
+def test_the_table_of_a_deploy_shows_the_loss_of_a_single_round():
+    run = Run((Contender(OURS, OURS),))
+    for contender in (OURS, raft.ETCD):
+        for pause, lost in ((0.1, 0), (0.3, 2), (0.05, 0)):
+            run.results.add("deploy", deploy.ROLLING, contender, {"s": pause, "puts": 500, "failed": 0, "lost": lost})
+    table = summary.renewed("<!-- scripts/bench writes deploy -->\n<!-- to here -->", run, "")
+    assert "| a rolling restart | 0.10 (0.05–0.30) | 0.10 (0.05–0.30) | 1,500 | 0 | 2 |" in table
 
 
 def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None:
