@@ -72,6 +72,7 @@ nav:
       - Transaction messages: network/transactions.md
       - Run three Raft nodes: network/three-raft-nodes.md
       - Write a state machine: network/state-machines.md
+      - Raft in production: network/raft-in-production.md
       - Back up and repair Raft: network/operate-raft.md
       - Converters: network/converters.md
       - Statistics, errors and shutdown: network/monitoring.md

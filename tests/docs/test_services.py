@@ -6,8 +6,10 @@ import shlex
 
 import pytest
 
+from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus
 from orbit_lite.cli.main import main
 from orbit_lite.rpc import Server, ServerApp
+from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import check_services
 from tests.docs.test_pages import _BLOCK, NEEDS, PAGES, ROOT
 
@@ -76,6 +78,12 @@ async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, upstream,
     if inspect.isasyncgenfunction(app):
         async for opened in app():
             await check_services(opened if isinstance(opened, ServerApp | list) else [opened], **options)
+    elif "RaftConsensus" in names:
+        me = NodeId("alone")
+        consensus = RaftConsensus(me, [me], store=MemoryLogStore(), machines={"visits": names["Visits"]()})
+        async with GrpcRaftTransport(me, {}) as transport, consensus:
+            await consensus.start(transport)
+            await check_services([names["Greeter"](consensus)], **options)
     else:
         await check_services(app if isinstance(app, ServerApp) else [names[SERVICE.search(code)[1]]()], **options)
 
