@@ -55,6 +55,7 @@ nav:
       - Interceptors: grpc/interceptors.md
       - Tests: grpc/tests.md
       - Run a service in production: grpc/production.md
+      - Ship your service: grpc/ship.md
       - Embed a server: grpc/embed.md
       - Load balancing and overload: grpc/balancing.md
       - Behind a proxy: grpc/proxy.md

@@ -355,6 +355,9 @@ def _pip(words: Sequence[str]) -> list[str]:
     if "--target=googleapis" in words:  # the peers have brought that package
         installed = Path(pytest.importorskip("google.api.annotations_pb2").__file__).parents[2]
         return ["ln", "-s", str(installed), "googleapis"]
+    if "./dist/*.whl" in words:  # the page has built this wheel. Its folder is on `sys.path`, and `src` is not
+        [wheel] = Path("dist").glob("*.whl")
+        return ["python", "-m", "zipfile", "--extract", str(wheel), "."]
     folders = [word.removeprefix("--dest=") for word in words if word.startswith("--dest=")]
     return ["mkdir", "-p", *folders] if folders else ["true"]
 
@@ -399,6 +402,9 @@ def _python(words: Sequence[str]) -> list[str]:
     if words[1].startswith(("scripts/", "tests/")):
         assert (ROOT / words[1]).exists()
         return ["true"]
+    if list(words[1:]) == ["-m", "build"]:
+        pytest.importorskip("build")
+        return [*words, "--no-isolation"]  # the tests have the back ends, and download nothing
     return [*words, "--without-pip"] if "venv" in words else list(words)  # pip takes long, and is not used
 
 

@@ -74,6 +74,7 @@ def test_the_programs_of_readme_and_on_the_network_layer_pass(checker):
     for page in ANNOTATED:
         generate_packages(page)
         save_programs(page)
+    Path("src/myshop").rename("myshop")  # as if it were installed
     allow_without_types("django.*,grpc,grpc_health.*,nest_asyncio")
     assert_accepted(checker)
 

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from notes_proto.notes import Chunk, Note, NoteId, NotesStub
-
 from orbit_lite import ConnectionPool, RetryConfig, TransportConfig
+
+from notes_proto.notes import Chunk, Note, NoteId, NotesStub
 
 
 @asynccontextmanager

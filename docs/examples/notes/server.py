@@ -3,10 +3,10 @@
 from collections.abc import AsyncIterator
 from itertools import count
 
-from notes_proto.notes import Chunk, Note, NoteId, NotesBase, Receipt
-
 from orbit_lite.codec.well_known import Empty
 from orbit_lite.rpc import InvalidArgument, NotFound
+
+from notes_proto.notes import Chunk, Note, NoteId, NotesBase, Receipt
 
 
 class Notes(NotesBase):

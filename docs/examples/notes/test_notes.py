@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 import pytest_asyncio
-from client import connect
 from hypothesis import given, settings
-from notes_proto.notes import Chunk, Note, NoteId, NotesStub
-from server import Notes
-
 from orbit_lite.rpc import NotFound, Server
 from orbit_lite.testing import check_services, strategies
+
+from client import connect
+from notes_proto.notes import Chunk, Note, NoteId, NotesStub
+from server import Notes
 
 pytestmark = pytest.mark.asyncio
 

@@ -1,0 +1,41 @@
+"""The page "Ship your service" gives a working wheel with each back end, and a broken wheel without its lines."""
+
+from pathlib import Path
+
+import pytest
+
+from tests import needs
+from tests.docs.test_pages import _BLOCK, ROOT, follow
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs.shell]
+
+PAGE = ROOT / "docs/grpc/ship.md"
+
+
+@pytest.fixture(autouse=True)
+def tools():
+    for tool in ("build", "grpc_tools", "hatchling", "setuptools"):
+        pytest.importorskip(tool)
+
+
+@pytest.mark.parametrize("back_end", ["hatchling", "setuptools"])
+def test_the_wheel_serves_and_lacks_files_without_the_lines_for_its_back_end(reader, request, monkeypatch, back_end):
+    blocks = _BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    [project] = [code for _, name, code in blocks if name == "pyproject.toml" and back_end in code]
+    save = reader.save
+    monkeypatch.setattr(reader, "save", lambda name, code: save(name, project if name == "pyproject.toml" else code))
+    follow(PAGE, reader, request)
+    assert back_end in Path("myshop-1.0.dist-info/WHEEL").read_text(encoding="utf-8")
+    assert Path("myshop/py.typed").exists()
+
+    save("pyproject.toml", project.partition("[tool.")[0])
+    reader.run("the slip", "rm -rf dist myshop src/myshop.egg-info", None)
+    reader.run("the slip", "python -m build", None)
+    reader.run("the slip", "pip install ./dist/*.whl", None)
+    assert Path("myshop/handlers.py").exists()
+    assert Path("myshop/proto/shop/v1/__init__.py").exists() == (back_end == "setuptools")
+    assert not Path("myshop/proto/descriptors.binpb").exists()
+    if back_end == "setuptools":
+        warning = "…reflection cannot describe Orders: myshop/proto/descriptors.binpb is missing…docs/grpc/ship.md…"
+        reader.run("the slip", "orbit-lite run myshop.handlers:Orders --grpc-port 50052 2>&1 &", warning)
+        reader.run("the slip", "orbit-lite call localhost:50052 shop.v1.Orders/Place", "…\nhint: …docs/grpc/ship.md")
