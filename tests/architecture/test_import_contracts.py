@@ -317,6 +317,7 @@ SHELLS = {
     "orbit_lite.rpc.server._driven",
     "orbit_lite.rpc.server._extended",
     "orbit_lite.rpc.server._guards",
+    "orbit_lite.rpc.server._lasting",
     "orbit_lite.rpc.server._threads.decorator",
     "orbit_lite.rpc.server._threads.job",
     "orbit_lite.rpc.server._threads.pool",
