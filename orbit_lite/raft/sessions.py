@@ -21,9 +21,9 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b
+from typing import Any
 
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.raft._waiting import Sleepers
 from orbit_lite.raft.core.errors import SessionForgotten
 
 __all__ = ["WINDOW", "FirstSeen", "Sessions"]
@@ -187,13 +187,13 @@ class SeenClient:
         since: the `since` for the client's calls that pass none.
         is_pinned: whether a command of the client may have been applied. From then on, `since` must not change.
         open_calls: how many calls are under way with this `since`.
-        renewal: the calls that wait for a new `since`. It exists from a refusal until the open calls have ended.
+        renewal: the `Sleepers` that wait for a new `since`, from a refusal until the open calls have ended; else None.
     """
 
     since: int
     is_pinned: bool = False
     open_calls: int = 0
-    renewal: Sleepers | None = None
+    renewal: Any = None  # this module must not import what waits
 
 
 class FirstSeen:
