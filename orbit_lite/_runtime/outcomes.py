@@ -56,10 +56,12 @@ class Outcome(asyncio.Future[_T]):
 
     Attributes:
         coroutines: the task's coroutines, which have not begun if the task is cancelled at once.
+        cancel_message: the message of the last `cancel`. By it, anyio recognizes its own cancellation.
     """
 
     task: asyncio.Task[None]
     coroutines: tuple[Any, ...]
+    cancel_message: Any = None
 
     async def run(self, work: Awaitable[_T], expected: _Errors) -> None:
         """Await the work, and complete this future with its result or its expected error."""
@@ -77,12 +79,13 @@ class Outcome(asyncio.Future[_T]):
         if self.done():
             return
         if task.cancelled():
-            super().cancel()
+            super().cancel(self.cancel_message)
         elif (error := task.exception()) is not None:
             self.set_exception(error)
 
     def cancel(self, msg: Any = None) -> bool:
         """Cancel the task. This future is done only when the task has ended."""
+        self.cancel_message = msg
         return not self.done() and self.task.cancel(msg)
 
 

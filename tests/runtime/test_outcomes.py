@@ -65,6 +65,19 @@ async def test_a_cancelled_future_is_done_when_its_task_has_ended(tasks, has_beg
     assert cleanups == ["done"] * has_begun
 
 
+async def test_a_cancel_scope_of_anyio_recognizes_its_own_cancellation(tasks):
+    async def work():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await gather(asyncio.sleep(0), asyncio.sleep(0), return_exceptions=True)  # as a hedged call does
+
+    anyio = pytest.importorskip("anyio")
+    with anyio.move_on_after(0.01) as scope:
+        await future_of(work())
+    assert scope.cancelled_caught
+
+
 async def test_gather_returns_results_and_errors_in_order(tasks):
     tasks.clear()
     result, error = await gather(asyncio.sleep(0, 7), fail(ConnectError), return_exceptions=True)
