@@ -20,3 +20,7 @@ class Closing:
 
     def __await__(self) -> Generator[Any, None, None]:
         return self._wait_closed().__await__()
+
+    def __bool__(self) -> bool:
+        """Be false like None, so that an `__exit__` that returns the result of `close` swallows no exception."""
+        return False

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import warnings
+from contextlib import ExitStack
 
 import pytest
 from grpclib.const import Cardinality, Handler
@@ -92,6 +93,14 @@ async def test_the_plain_calls_act_at_once_and_warn_of_nothing(scene):
     assert connection.ended
     assert "closed" in repr(server)
     assert caught == []
+
+
+async def test_an_exit_that_returns_the_result_of_close_swallows_no_error(scene):
+    _, server, channel = scene
+    with pytest.raises(KeyError), ExitStack() as stack:  # noqa: PT012
+        stack.push(lambda *_: server.close())
+        stack.push(lambda *_: channel.close())
+        raise KeyError
 
 
 @pytest.mark.slow
