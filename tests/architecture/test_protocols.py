@@ -111,6 +111,7 @@ UPWARD = {
     "rpc.PortWatcher": "Ports",
     "rpc.Receiver": "Connection",
     "rpc.Watched": "Connection",
+    "rpc._Call": "Stream",
     "rpc._Connection": "Connection",
 }
 
