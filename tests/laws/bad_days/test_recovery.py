@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import random
 import time
 from collections import Counter
 from contextlib import nullcontext
@@ -308,6 +309,25 @@ async def test_one_frozen_server_is_left_in_time(serve, retries):
     await errors_of(partial(call_on, channel, READ), 6, 0.1)
     stock.frozen = {next(iter(stock.peers))}
     assert await longest_of(partial(call_on, channel, READ), 60, 0.1) < 0.8
+
+
+@pytest.mark.parametrize("client", ["pool_channel", slow("pool_call"), slow("balanced")])
+async def test_one_frozen_server_behind_a_proxy_is_left_in_time(connect, client):
+    stock = await connect(client, limited(8))
+    draws = random.Random(1)
+
+    class Proxy:
+        """Sends each attempt to any of three backends, so a retry may meet the frozen backend again."""
+
+        async def __aenter__(self):
+            if draws.randrange(3) == 0:
+                await asyncio.Event().wait()
+
+        async def __aexit__(self, *error):
+            pass
+
+    stock.workers = Proxy()
+    assert await errors_of(partial(stock.call, READ), 200, 0.05) == []
 
 
 @pytest.mark.parametrize("end", ["quick calls", "time"])

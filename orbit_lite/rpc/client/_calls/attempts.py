@@ -201,7 +201,7 @@ class Attempts(AttemptRecord, ABC, Generic[C]):
         if self._pause is None:
             return
         if monotonic() < self._slow_at:
-            self._pause.attempt_was_quick()
+            self._pause.attempt_was_quick(follows_slow=self._was_slow)
         else:
             self._note_slow_attempt()
 

@@ -6,6 +6,9 @@ the overload would outlast its cause.
 
 A retry is *slow* if it reaches the limit after an earlier attempt of its call has reached it. Stretching the limit by
 the latest latency instead would not end the overload of calls that have many retries.
+
+Behind a proxy, a retry may meet the frozen server again. But other retries are then quick, and each of them shows that
+the limit helps. So a quick retry ends the pause.
 """
 
 from __future__ import annotations
@@ -44,7 +47,10 @@ class LimitPause:
         self.score = min(_HIGHEST, self.score + _WEIGHT)
         self._forgets_at = now + _MEMORY * limit
 
-    def attempt_was_quick(self) -> None:
-        """Record an attempt that has succeeded within the limit."""
-        if self.score:
-            self.score -= 1
+    def attempt_was_quick(self, *, follows_slow: bool) -> None:
+        """Record an attempt that has succeeded within the limit.
+
+        Args:
+            follows_slow: whether an earlier attempt of its call has reached the limit, so that the limit has helped.
+        """
+        self.score = 0 if follows_slow else max(0, self.score - 1)
