@@ -89,6 +89,11 @@ class Outcome(asyncio.Future[_T]):
         return not self.done() and self.task.cancel(msg)
 
 
+def task_of(future: asyncio.Future[Any]) -> asyncio.Future[Any]:
+    """Return the task behind a result of `future_of`. Any other future is returned as it is."""
+    return future.task if isinstance(future, Outcome) else future
+
+
 if TYPE_CHECKING:
     from asyncio import gather as gather  # noqa: PLC0414  # with its overloads
 else:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from orbit_lite._compat import deprecated
+from orbit_lite._runtime.outcomes import task_of
 from orbit_lite.directory import MemberTable, Observation, Placement
 from orbit_lite.directory.questions import Questions
 from orbit_lite.errors import AddressableNotFound, ClusterError, ConfigurationError, NodeNotFound
@@ -228,7 +229,7 @@ class _Cache(Questions[Any, tuple[object, float]]):
             answer, ttl = await self.look_up(key), self.ttls[0]
         except self.missing as error:
             answer, ttl = error, self.ttls[1]
-        is_valid = key in self._open and self._open[key].task is asyncio.current_task()
+        is_valid = key in self._open and task_of(self._open[key].task) is asyncio.current_task()
         if is_valid and ttl > 0:
             self.answers[key] = answer, self.clock() + ttl
             if len(self.answers) > self.size:

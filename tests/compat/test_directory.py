@@ -72,6 +72,14 @@ async def test_a_caching_resolver_forgets_a_node_with_its_actors_and_the_oldest_
     assert inner.asked == 5
 
 
+async def test_a_caching_resolver_keeps_answers_on_a_loop_with_a_task_factory(cached):
+    resolver, inner = cached
+    asyncio.get_running_loop().set_task_factory(lambda loop, work, **options: asyncio.Task(work, loop=loop, **options))
+    await resolver.resolve_node(ONE)
+    await resolver.resolve_node(ONE)
+    assert inner.asked == 1
+
+
 async def test_a_membership_follows_announcements_and_resolves(deprecated):
     def info(node_id):
         return NodeInfo(node_id, f"http://{node_id.key}:1", 1, NodeCapabilities(("Account",)), NodeStatus.ACTIVE)
