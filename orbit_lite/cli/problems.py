@@ -45,11 +45,16 @@ _HINTS: tuple[tuple[type[OrbitError], str], ...] = (
     (DrainingError, "the node is shutting down; --endpoint names another"),
     (InternalError, "this is a defect of orbit-lite; please report it with the command that led to it"),
 )
+#: Replace those above in the commands that call any gRPC server.
+_SERVER_HINTS: tuple[tuple[type[OrbitError], str], ...] = (
+    (ConnectError, "does the server listen there? Start it, or correct the address"),
+    (DrainingError, "the server is shutting down; try again, or call another server"),
+)
 #: For errors that may occur before or after the call ran.
 _HINTS_IF_EXECUTED: tuple[tuple[type[OrbitError], str], ...] = (
-    (ConnectionLost, "the node may have executed the call; `orbit-lite health` tells whether it is back"),
-    (TimeoutError, "the node may have executed the call; --timeout allows it more time"),
-    (OverloadedError, "the node may have executed the call; it has too much to do"),
+    (ConnectionLost, "the server may have executed the call; `orbit-lite health` tells whether it is back"),
+    (TimeoutError, "the server may have executed the call; --timeout allows it more time"),
+    (OverloadedError, "the server may have executed the call; it has too much to do"),
 )
 _NOT_EXECUTED = "nothing was executed; try again"
 
@@ -76,8 +81,8 @@ def _hint(error: OrbitError) -> str:
     """Return a hint that tells the user how to fix an error, or "" if there is none."""
     if isinstance(error, ConnectError) and _is_tls(error):
         return (
-            "TLS failed: give a current file of this cluster with --cluster-file, or use http:// if it has no TLS. "
-            "For a server outside a cluster, name its CA's file in the variable SSL_CERT_FILE"
+            "TLS failed: name the file of the server's CA in the variable SSL_CERT_FILE, or use http:// if it has no "
+            "TLS. For a cluster, give its current file with --cluster-file"
         )
     if getattr(error, "leader", error) is None:
         return "no node leads; `orbit-lite health` says why"
@@ -156,6 +161,14 @@ class Problem:
             message = error.prefix + message
         message = " ".join(message.split("\n"))  # messages from SQLite may have several lines
         return cls(message, hint, error.orb_code, error.code.name, error.executed.value)
+
+    @classmethod
+    def of_any_server(cls, error: OrbitError) -> Problem:
+        """Convert an error like `of`, but give no hint that takes the server for a node."""
+        for kind, hint in _SERVER_HINTS:
+            if isinstance(error, kind) and not _is_tls(error):
+                return cls.of(error, hint=hint)
+        return cls.of(error)
 
     @classmethod
     def of_usage(cls, error: click.ClickException) -> Problem:

@@ -69,10 +69,10 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1101": Explanation(
         "ConnectError",
-        "Nobody accepted the connection, so nothing was sent: no node runs there, the address is wrong, a firewall "
+        "Nobody accepted the connection, so nothing was sent: no server runs there, the address is wrong, a firewall "
         "blocks the port, or one side uses TLS and the other does not.",
         "`orbit-lite health --endpoint HOST:PORT` from the same machine. The message contains the system's reason.",
-        "Start the node, or correct the address. `https://` uses TLS, `http://` does not.",
+        "Start the server, or correct the address. `https://` uses TLS, `http://` does not.",
     ),
     "ORB-1102": Explanation(
         "ConnectionLost",
@@ -91,8 +91,9 @@ CODES: dict[str, Explanation] = {
     "ORB-1200": Explanation(
         "TimeoutError",
         "The answer did not come in time. `executed` says whether the call may have run.",
-        "`orbit-lite status` shows how long methods take, and how many calls run.",
-        "Make the method faster, or give the call more time: `--timeout`, or `actor_system.invocation_timeout`.",
+        "The server's metrics show how long its methods take. For a cluster, `orbit-lite status` shows that, too.",
+        "Make the method faster, or give the call more time: `timeout=` or `--timeout`. Calls of actors also have "
+        "`actor_system.invocation_timeout`.",
     ),
     # ------------------------------------------------------------ the cluster
     "ORB-1300": Explanation(
@@ -122,16 +123,19 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1304": Explanation(
         "DrainingError",
-        "The node shuts down and takes no new work.",
-        "`orbit-lite nodes` shows which members are ACTIVE.",
-        "Repeat the call at another node. `OrbitClient` with several endpoints does so by itself.",
+        "The server shuts down and takes no new work.",
+        "`orbit-lite health HOST:PORT` tells whether it is back. In a cluster, `orbit-lite nodes` shows which members "
+        "are ACTIVE.",
+        "Repeat the call at another server. A `BalancedChannel` or an `OrbitClient` with several addresses does so by "
+        "itself.",
     ),
     "ORB-1305": Explanation(
         "OverloadedError",
-        "A queue is full: calls come faster than the actor or the node can run them. The call did not run.",
-        "`orbit-lite actors` shows the actors with the most calls that wait, and `orbit-lite status` the slow methods.",
-        "Repeat the call later. Spread the work over more actors, add a node, or raise the limit that the message "
-        "names under `[actor_system]`.",
+        "A queue is full: calls come faster than a pool, a server or an actor can take them. The call did not run.",
+        "The message names the limit. In a cluster, `orbit-lite actors` shows the actors with the most calls that "
+        "wait, and `orbit-lite status` the slow methods.",
+        "Repeat the call later, or raise that limit. In a cluster, such limits are under `[actor_system]`, and more "
+        "actors or nodes spread the work.",
     ),
     "ORB-1306": Explanation(
         "NodeSuperseded",
@@ -200,8 +204,9 @@ CODES: dict[str, Explanation] = {
         "Calls keep waiting longer than `max_queue_time` for the server's event loop, or this call has waited "
         "`max_thread_wait` for a thread. The server has refused this call, or the client has held it back. The call "
         "did not run, unless `executed` says otherwise.",
-        "`orbit-lite top` shows the busy actor types; `orbit_server_shed_total` counts the calls.",
-        "Add nodes or shards, or move blocking work to threads. Calls of actors are retried until their timeout.",
+        "`orbit_server_shed_total` counts the calls. In a cluster, `orbit-lite top` shows the busy actor types.",
+        "Add servers or workers, or move blocking work to threads. In a cluster, add nodes or shards. Calls of actors "
+        "are retried until their timeout.",
     ),
     "ORB-1330": Explanation(
         "StateUnavailable",
@@ -318,7 +323,7 @@ CODES: dict[str, Explanation] = {
     "ORB-1600": Explanation(
         "ConfigurationError",
         "A setting is unknown or has a value that is not allowed. The message names both.",
-        "`orbit-lite config --changed` shows each setting and where its value comes from.",
+        "For a cluster's node, `orbit-lite config --changed` shows each setting and where its value comes from.",
         "Correct the setting where it comes from. [Configuration](reference/configuration.md) lists all settings.",
     ),
     "ORB-1700": Explanation(
@@ -364,7 +369,7 @@ CODES: dict[str, Explanation] = {
     "ORB-2004": Explanation(
         "DeadlineExceeded",
         "The call's time limit passed before the answer came. The call may have run.",
-        "`orbit-lite status` of the server shows how long its methods take.",
+        "The server's metrics show how long its methods take. For a cluster, `orbit-lite status` shows that, too.",
         "Give the call more time, or make the method faster.",
     ),
     "ORB-2005": Explanation("NotFound", "The server does not have what the request names.", "", "Correct the name."),
@@ -372,15 +377,17 @@ CODES: dict[str, Explanation] = {
     "ORB-2007": Explanation(
         "PermissionDenied",
         "The server knows the caller, and does not allow it this call.",
-        "By default, a node accepts commands that change something only from its own machine.",
-        "Run the command on the node's machine, or with the credentials of an operator: [Secure a "
-        "cluster](cluster/certificates.md).",
+        "The server's guard or handler decides that. By default, a cluster's node accepts commands that change "
+        "something only from its own machine.",
+        "Call with a token or a certificate that has this right. In a cluster, run the command on the node's machine, "
+        "or with the credentials of an operator: [Secure a cluster](cluster/certificates.md).",
     ),
     "ORB-2008": Explanation(
         "ResourceExhausted",
         "A limit of the server was reached, for example the size of a message or the number of calls.",
         "The message names the limit.",
-        "Send less, or raise the limit under `[protocols.grpc]`.",
+        "Send less, or raise the limit in `ServerConfig` or `TransportConfig`. A cluster has it under "
+        "`[protocols.grpc]`.",
     ),
     "ORB-2009": Explanation(
         "FailedPrecondition", "The server is not in the state that the call needs. The message says which."
@@ -395,7 +402,7 @@ CODES: dict[str, Explanation] = {
     "ORB-2012": Explanation(
         "Unimplemented",
         "The server does not have this service or method: it is another program or another version.",
-        "`orbit-lite status` shows which version a node has.",
+        "Compare the `.proto` files of both sides. In a cluster, `orbit-lite status` shows each node's version.",
         "Correct the address or the name: `orbit-lite call HOST:PORT list` lists what the server has.",
     ),
     "ORB-2013": Explanation(
@@ -408,14 +415,14 @@ CODES: dict[str, Explanation] = {
         "Unavailable",
         "The server cannot serve calls now.",
         "`orbit-lite health --endpoint HOST:PORT` says why not.",
-        "Repeat the call later, or at another node.",
+        "Repeat the call later, or at another server.",
     ),
     "ORB-2015": Explanation("DataLoss", "The server has lost data, or found it damaged.", _LOG),
     "ORB-2016": Explanation(
         "Unauthenticated",
         "The caller sent no valid proof of who it is.",
         "",
-        "Check the certificate or the token that the caller uses, and whether it has expired: "
+        "Check the certificate or the token that the caller uses, and whether it has expired. For a cluster, see "
         "[Secure a cluster](cluster/certificates.md).",
     ),
     # ------------------------------------------------------------ consensus

@@ -37,6 +37,12 @@ def test_the_closest_kind_gives_the_hint() -> None:
     assert "--timeout" in Problem.of(rpc_error(Status.DEADLINE_EXCEEDED, "x")).hint
 
 
+@pytest.mark.parametrize("status", [status for status in Status if status is not Status.OK])
+def test_the_hint_for_a_status_of_any_server_speaks_of_nodes_only_for_a_cluster(status):
+    hint = Problem.of_any_server(rpc_error(status, "x")).hint
+    assert "node" not in hint.partition("In a cluster")[0]
+
+
 def test_the_hint_names_the_leader_if_another_node_was_asked() -> None:
     problem = Problem.of(NotLeader("the node does not lead; (default:b) does", leader=NodeId("b")))
     assert problem.orb_code == "ORB-3001"

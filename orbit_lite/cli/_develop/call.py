@@ -15,7 +15,17 @@ from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import connected, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.problems import Problem
-from orbit_lite.errors import ConnectError, ConversionError, Executed, IoError, OrbitError, ParseError, Status, quote
+from orbit_lite.errors import (
+    ConnectError,
+    ConversionError,
+    DrainingError,
+    Executed,
+    IoError,
+    OrbitError,
+    ParseError,
+    Status,
+    quote,
+)
 
 if TYPE_CHECKING:
     from orbit_lite.codec.descriptors import DescriptorPool
@@ -104,9 +114,11 @@ def call(
 
         reason, advice, _ = error.message.partition(_WEB_ADVICE)  # right for a program, but not for this command
         if not advice:
-            raise
+            return Problem.of_any_server(error).show(as_json=as_json)
         corrected = ConnectError(f"{reason}{_NO_REFLECTION}", peer=error.peer)
         return Problem.of(corrected, hint=_WEB_HINT).show(as_json=as_json)
+    except DrainingError as error:
+        return Problem.of_any_server(error).show(as_json=as_json)
     return 0
 
 

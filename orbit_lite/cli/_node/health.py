@@ -106,7 +106,7 @@ async def _health(service: str, *, watch: bool, endpoint: str, timeout: float, a
                 async for status in statuses:  # a watch never ends by itself
                     await _report(service, status, channel, as_json=as_json)
     except OrbitError as error:
-        Problem.of(error).show(as_json=as_json)
+        Problem.of_any_server(error).show(as_json=as_json)
     return exit_status
 
 

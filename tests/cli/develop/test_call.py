@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.cli._develop.call import parse_header, read_data, split_method
-from orbit_lite.errors import ParseError
+from orbit_lite.errors import DrainingError, ParseError
 from orbit_lite.rpc import AsgiServer, Server
 from orbit_lite.services import reflection_services
 from tests.rpc.web.hosting import hosted
@@ -65,6 +65,28 @@ async def test_a_service_without_descriptors_is_not_taken_for_a_wrong_name(orbit
             assert "has that service, but not its descriptors" in told.err
             assert "descriptors.binpb of its generated package: see docs/grpc/ship.md" in told.err
         assert "correct the name" in (await asyncio.to_thread(orbit, "call", address, "shop.Shopp/Buy")).err
+
+
+@pytest.mark.parametrize(
+    "command", [["call", "127.0.0.1:1", "list"], ["health", "127.0.0.1:1"], ["explain", "ORB-1101"]]
+)
+def test_nobody_is_told_to_start_a_node_for_a_server_that_is_down(orbit, command):
+    told = orbit(*command)
+    text = told.out + told.err
+    assert "ORB-1101" in text
+    assert "correct the address" in " ".join(text.split())
+    assert not re.search(r"\bnode|orbit-lite serve", text)
+
+
+async def test_the_hint_for_a_server_that_shuts_down_names_no_node(orbit):
+    def refuse(call):
+        raise DrainingError("the server is shutting down")
+
+    async with Server(reflection_services([]), guard=refuse) as server:
+        await server.start("127.0.0.1", 0)
+        told = await asyncio.to_thread(orbit, "call", f"127.0.0.1:{server.port}", "list")
+    assert told.status == 1
+    assert "hint: the server is shutting down; try again" in told.err
 
 
 def test_without_a_symbol_all_services_are_described(orbit: Orbit, node: dict[str, Any]) -> None:
