@@ -1,4 +1,4 @@
-"""Uses each part that docs/grpc/hosts.md lists, and prints the errors. Arguments: a node's port, what to lack."""
+"""Uses each part that test_host.py's tables list, and prints the errors. Arguments: a node's port, what to lack."""
 
 import importlib
 import json

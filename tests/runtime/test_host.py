@@ -1,4 +1,4 @@
-"""The table of docs/grpc/hosts.md is true, cell by cell."""
+"""The tables of what each part needs from its host are true, cell by cell."""
 
 import asyncio
 import json
@@ -26,8 +26,16 @@ from orbit_lite.services import GrpcHealthService
 ROOT = Path(__file__).parents[2]
 PROGRAM, PEM = Path(__file__).with_name("host_parts.py"), ROOT / "tests" / "rpc" / "localhost.pem"
 PAGE = (ROOT / "docs" / "grpc" / "hosts.md").read_text(encoding="utf-8")
-TABLE = next(paragraph for paragraph in PAGE.split("\n\n") if paragraph.startswith("| part |"))
-HEAD, _, *ROWS = ([cell.strip(" `") for cell in line.split("|")[1:-1]] for line in TABLE.splitlines())
+NODES_PAGE = (ROOT / "docs" / "reference" / "clusters.md").read_text(encoding="utf-8")
+
+
+def table_of(page):
+    table = next(paragraph for paragraph in page.split("\n\n") if paragraph.startswith("| part | `ssl` |"))
+    return [[cell.strip(" `") for cell in line.split("|")[1:-1]] for line in table.splitlines()]
+
+
+HEAD, _, *ROWS = table_of(PAGE)
+ROWS += table_of(NODES_PAGE)[2:]
 
 
 @dataclass
