@@ -203,6 +203,17 @@ def test_no_block_is_hidden_from_the_reader(page: Path) -> None:
     assert not re.search(r"(?<=\n\n) {4,}\S", text), "put code between ``` and ```"
 
 
+def test_the_examples_for_grpc_and_raft_fit_100_columns():
+    folders = [ROOT / "docs" / name for name in ("grpc", "network", "examples/notes")]
+    examples = [file.read_text(encoding="utf-8") for file in folders[-1].glob("*.py")]
+    for page in PAGES:
+        if page.parent in folders:
+            blocks = _BLOCK.findall(page.read_text(encoding="utf-8"))
+            examples += [code for _, name, code in blocks if name != "output"]
+    assert examples
+    assert [line for code in examples for line in code.splitlines() if len(line) > 100] == []
+
+
 def check(reader: Any, place: str, code: str) -> None:
     """Let Prometheus read its configuration, or do what an orchestrator would do."""
     if "scrape_configs" in code:

@@ -1,4 +1,4 @@
-"""Kills the server's process in the middle of 200 calls, starts it again, and counts the answers."""
+"""Kills the server in the middle of 200 calls, starts it again, and counts the answers."""
 
 import asyncio
 import platform
@@ -16,8 +16,11 @@ CALLS = 200
 @asynccontextmanager
 async def server_process() -> AsyncIterator[None]:
     """Start the server, wait until it listens, and kill it at the end of the block."""
-    arguments = ["-m", "orbit_lite", "run", "server:Notes", f"--grpc-port={PORT}", "--log-level=warning"]
-    process = await asyncio.create_subprocess_exec(sys.executable, *arguments, stdout=asyncio.subprocess.PIPE)
+    command = [sys.executable, "-m", "orbit_lite", "run", "server:Notes"]
+    options = [f"--grpc-port={PORT}", "--log-level=warning"]
+    process = await asyncio.create_subprocess_exec(
+        *command, *options, stdout=asyncio.subprocess.PIPE
+    )
     try:
         if process.stdout is None or not await process.stdout.readline():
             raise RuntimeError("the server did not start")
@@ -38,7 +41,8 @@ async def main() -> None:
     async with connect(f"127.0.0.1:{PORT}") as notes:
         async with server_process():
             await make_each_kind_of_call(notes)
-            calls = [asyncio.create_task(get_later(notes, number * 0.01)) for number in range(CALLS)]
+            delays = [number * 0.01 for number in range(CALLS)]
+            calls = [asyncio.create_task(get_later(notes, delay)) for delay in delays]
             await calls[CALLS // 2]
         print(f"the server is killed after {sum(call.done() for call in calls)} calls")
         async with server_process():

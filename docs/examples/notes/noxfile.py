@@ -1,4 +1,4 @@
-"""`nox` generates the classes, checks the code, and tries the tests, the demo and the wheel on CPython and on PyPy."""
+"""`nox` checks the code, and tries the tests, the demo and the wheel on CPython and on PyPy."""
 
 import json
 import os
@@ -87,6 +87,7 @@ def call_by_reflection(session: nox.Session, orbit_lite: list[str]) -> None:
             if server.stdout is None or not (started := server.stdout.readline()):
                 session.error("the installed server did not start")
             address = f"127.0.0.1:{json.loads(started)['port']}"
-            session.run(*orbit_lite, "call", address, "notes.Notes/Get", "-d", '{"id": 1}', external=True)
+            call = ["call", address, "notes.Notes/Get", "-d", '{"id": 1}']
+            session.run(*orbit_lite, *call, external=True)
         finally:
             server.terminate()

@@ -52,4 +52,4 @@ async def test_any_note_comes_back_as_it_was_added(note: Note) -> None:
 
 
 async def test_no_request_crashes_the_service() -> None:
-    await check_services([Notes()], examples=20, timeout=30)  # more examples find more, and take longer
+    await check_services([Notes()], examples=20, timeout=30)  # more examples find more
