@@ -12,7 +12,7 @@ from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import TypeVar, overload
+from typing import Any, TypeVar, overload
 from urllib.parse import unquote_to_bytes
 
 from orbit_lite.errors import SerializationError, quote
@@ -139,12 +139,13 @@ class Metadata:
         """Return all values of a name in order; if there are none, the default or an empty list."""
         return default[0] if default and name not in self else [value for key, value in self._pairs if key == name]
 
+    # With `| Any`, a checker knows the usual type, and also lets the result be compared or replaced with the other.
     @overload
     def get(self, name: str, default: None = None) -> Value | None: ...
     @overload
-    def get(self, name: str, default: str) -> str: ...
+    def get(self, name: str, default: str) -> str | Any: ...
     @overload
-    def get(self, name: str, default: bytes) -> bytes: ...
+    def get(self, name: str, default: bytes) -> bytes | Any: ...
     @overload
     def get(self, name: str, default: _D) -> Value | _D: ...
     def get(self, name: str, default: object = None) -> object:

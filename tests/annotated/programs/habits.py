@@ -60,7 +60,12 @@ class Notes(NotesBase):
 
 
 def check_token(call: ServerCall) -> bool:
-    assert_type(call.metadata.get("key-bin", b""), bytes)
+    assert call.metadata.get("key-bin", b"").hex() == ""
+    assert call.metadata.get("key-bin", "") != b"secret"
+    user = call.metadata.get("x-user", "")
+    if "x-proxy-user" in call.metadata:
+        user = call.metadata["x-proxy-user"]
+    assert not user
     return compare_digest(call.metadata.get("authorization", "").encode(), b"sesame")
 
 
@@ -134,6 +139,8 @@ class Mistaken(NotesBase):
 
 async def mistakes(stub: NotesStub, channel: BlockingChannel) -> None:
     print(Note().txet)  # wrong
+    current_metadata().get("x-user", "").decode()  # wrong
+    current_metadata().get("key-bin", b"").encode()  # wrong
     await stub.add()  # wrong
     await stub.add(Count())  # wrong
     await open_call(stub.chat).send_message(Count())  # wrong
