@@ -111,7 +111,6 @@ UPWARD = {
     "rpc.PortWatcher": "Ports",
     "rpc.Receiver": "Connection",
     "rpc.Watched": "Connection",
-    "rpc._Call": "Stream",
     "rpc._Connection": "Connection",
 }
 

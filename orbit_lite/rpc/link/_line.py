@@ -17,10 +17,9 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from math import inf
-from typing import Protocol
+from typing import Any
 
 from orbit_lite.http2.events import DataReceived, Event, RequestReceived, RequestsReceived
-from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.wire.overload import is_critical
 
 #: The seconds after which a connection takes no further step in its turn, and no further busy connection gets a turn.
@@ -34,16 +33,11 @@ _REST = 0.001
 _RECENT = 16
 
 
-class _Call(Protocol):
-    @property
-    def head(self) -> HeaderBlock | None: ...
-
-
-def first_ordinary_method(events: Iterable[Event], calls: Mapping[int, _Call]) -> str | None:
+def first_ordinary_method(events: Iterable[Event], calls: Mapping[int, Any]) -> str | None:
     """Return the path of the first call that is not critical, among those whose requests or messages have arrived.
 
     Args:
-        calls: the connection's open calls, by stream id.
+        calls: the connection's open calls, by stream id. Each has the headers of its request as `head`.
     """
     for event in events:
         head = None
