@@ -124,8 +124,9 @@ class Breaker:
         if now >= self._lapses_at:  # no probe has failed; they may be streams that never end
             self._close(now)
         elif self.is_open:
-            self.probe_at = now + self._config.open_time
-            self._avoided_until = max(self._avoided_until, self.probe_at)
+            if now < self._avoided_until:  # the caller has no other endpoint, so the doubling begins anew
+                self._streak = 0
+            self._avoided_until = self.probe_at = now + self._config.open_time
             self._lapses_at = min(self._lapses_at, now + self._config.max_open_time)
         return True
 

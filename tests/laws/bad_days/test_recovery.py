@@ -134,6 +134,20 @@ async def test_two_seconds_after_a_long_outage_calls_succeed_at_their_first_atte
     assert await assert_first_attempts_succeed(stock, path, 0.05) < 0.05
 
 
+async def test_after_an_outage_of_all_servers_no_server_gets_all_calls_for_long(serve):
+    stocks = [await serve() for _ in range(3)]
+    addresses = [stock.addresses[0] for stock in stocks]
+    channel = rpc.BalancedChannel(addresses, pool=await pool_for(stocks[0]), policy="round_robin")
+    for stock in stocks:
+        stock.refusals = inf
+    await errors_of(partial(call_on, channel, READ), 60, 0.2)
+    for stock in stocks:
+        stock.refusals = 0
+        stock.attempts.clear()
+    await errors_of(partial(call_on, channel, READ), 40, 0.1)
+    assert all(stock.attempts for stock in stocks)
+
+
 async def patient_calls_beside_short_ones(stock, call):
     """Let calls without time for a retry open the breakers in an outage of 2 s. Return the patient calls' errors."""
 
