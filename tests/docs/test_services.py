@@ -67,11 +67,11 @@ async def upstream():
 
 
 @pytest.mark.parametrize(("page", "code"), list(programs_with_services()))
-async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, tmp_path, upstream, page, code):
+async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, upstream, page, code):
     monkeypatch.setenv("TOKEN", "sesame")
     monkeypatch.setenv("DATABASE_URL", "sqlite:///visits.db")
     generate_imported_packages(reader, page, code)
-    monkeypatch.syspath_prepend(tmp_path / "src")  # as if a page's package were installed
+    monkeypatch.syspath_prepend("src")  # as if a page's package were installed
     names = load(code.replace("50052", str(upstream.port)))
     app = names.get("app")
     # The clock's endless stream uses up its timeout.
