@@ -205,9 +205,12 @@ class Announcer:
         return True
 
     def _redial_if_stale(self, url: str, answer: Announcement) -> None:
-        """Drop the connections to a node's address if another node answers, so that the name is looked up again."""
+        """Leave the connections to an address if another node answers, so that the name is looked up again.
+
+        Their running calls go on, because a seed may be a load balancer, or another name for the node.
+        """
         if answer.node.url != url:
-            self.pool.give_up(url, f"{answer.node.id} answers there")
+            self.pool._redial(url)
 
     def _note_failure(self, peer: _Peer, error: OrbitError) -> None:
         # Only the first failure in a row is news.

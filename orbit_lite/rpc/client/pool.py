@@ -392,6 +392,14 @@ class ConnectionPool:
         if self._streams is not None:
             self._streams.give_up(endpoint, reason)
 
+    def _redial(self, endpoint: str) -> None:
+        """Let new calls to an endpoint use new connections. Running calls go on."""
+        if (known := self._find(endpoint)) is not None:
+            for connection in list(known.dialer.connections):
+                connection.doubt()
+        if self._streams is not None:
+            self._streams._redial(endpoint)
+
     def drop(self, is_refused: Callable[[Peer], bool]) -> None:
         """Abort every connection for whose peer `is_refused` returns True. Its running calls fail with ConnectionLost.
 

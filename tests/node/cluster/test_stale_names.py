@@ -4,6 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack, suppress
 
 import pytest
+from grpclib.const import Cardinality
 
 from orbit_lite import NodeId, OrbitNode
 from orbit_lite._admin.status.diagnosis import DiagnosisClient
@@ -90,3 +91,21 @@ async def test_nodes_without_raft_find_each_other_after_their_names_were_swapped
                 channel = node.pool.channel(other.url)
                 while other is not node and await who_answers(channel) != other.node_id:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
+
+
+async def test_announcements_keep_the_connection_to_a_seed_that_is_another_name_of_a_node(start, names):  # noqa: F811
+    names["alias.test"] = HOSTS["a.test"]
+    a = await start("a.test", HOSTS["a.test"], data_dir=None)
+    seed = a.url.replace("a.test", "alias.test")
+    b = await start("b.test", HOSTS["b.test"], data_dir=None, seed_nodes=[seed])
+    await b.wait_for_members(2)
+    watch = "/grpc.health.v1.Health/Watch"
+
+    async with b.pool.channel(seed).request(watch, Cardinality.UNARY_STREAM, bytes, bytes) as stream:
+        await stream.send_message(b"", end=True)
+        serving = await stream.recv_message()
+        await b._wiring.membership._announcer.announce_now(30)
+        await a.drain()
+
+        assert await stream.recv_message() not in (serving, None)
+        await stream.cancel()
