@@ -68,6 +68,7 @@ async def test_a_link_of_a_node_leaves_a_stranger(start, names, link, stranger):
     is_right = is_witness_reached if link == "leases" else is_pool_right
     while await is_right():  # a dial may have been under way
         a.pool.give_up(b.url, "as after a restart of b")
+        witnesses.close()
         await asyncio.sleep(0.05)
     names.update(HOSTS)
     async with asyncio.timeout(15):
