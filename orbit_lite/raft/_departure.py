@@ -21,7 +21,7 @@ __all__ = ["Departure", "Ports"]
 
 #: Most seconds for a hand-over. The promise is half a second, which must also cover late timers.
 _LIMIT = 0.45
-#: Seconds between two checks of what has no event: a failed dial, or the successor's first entry.
+#: Seconds between two checks of what has no event: a failed dial, or the successor's first commit.
 _POLL = 0.005
 #: Most seconds between two hand-overs of a draining leader that has found no successor.
 _RETRY = 1.0
@@ -136,9 +136,14 @@ class Departure:
         except OrbitError:
             return  # another node leads by now, or this node has left consensus
         else:
-            # A successor of an older release dials only now, so the port must stay open until its entries arrive.
-            while not driver.is_stopping and core.log.last_term < core.term and driver.now() < deadline:
+            # A proxy, or a successor of an older release, dials only now, so the port must stay open for a moment.
+            while not driver.is_stopping and not self._follows_successor() and driver.now() < deadline:
                 await driver.changes.wait(_POLL)
+
+    def _follows_successor(self) -> bool:
+        """Return whether the successor's first entry has arrived, and then the heartbeat that commits it."""
+        core = self._core
+        return core.log.term(core.commit) == core.term
 
     def _awaits_votes(self) -> bool:
         """Return whether this node campaigns, and can reach enough voters to win."""

@@ -18,10 +18,12 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality
 
+from orbit_lite import NodeId
 from orbit_lite.codec import ServiceStub
 from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, RpcError, Server
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from tests import needs
+from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, running
 from tests.rpc.conftest import PATH, Service
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
@@ -44,6 +46,7 @@ server {
     location / { grpc_pass grpc://service; }
 }
 """
+WITHOUT_KEEPALIVE = "server { listen 127.0.0.1:50051 http2; location / { grpc_pass grpc://127.0.0.1:50052; } }"
 OTHER_SITE = """
 server {
     listen 127.0.0.1:50051 default_server;
@@ -167,3 +170,26 @@ async def test_the_guide_serves_and_calls_with_mutual_tls(nginx, reserve_port, t
         server.terminate()
         printed, _ = await server.communicate()
     assert printed.splitlines() == [b"called by CN=till"] * 5
+
+
+async def test_a_draining_raft_leader_finishes_its_write_although_nginx_dials_for_each_call(
+    tmp_path, reserve_port, monkeypatch
+):
+    monkeypatch.setattr("orbit_lite.raft._departure._LIMIT", PATIENCE)  # for a busy machine
+    ports, proxies = {NodeId(name): reserve_port() for name in "abc"}, {}
+    with ExitStack() as stack:
+        for name, port in ports.items():
+            (folder := tmp_path / name.key).mkdir()
+            proxies[name] = f"127.0.0.1:{stack.enter_context(running_nginx(folder, WITHOUT_KEEPALIVE, port))}"
+        members = [Member(name, proxies, NO_ELECTIONS, None) for name in ports]
+        for member in members:
+            member.address = f"127.0.0.1:{ports[member.name]}"
+        async with running(members) as cluster:
+            leader = members[0]
+            call = await cluster.begin_call(leader)
+            await cluster.begin_drain(leader)
+
+            leader.may_propose.set()
+
+            await call
+            assert not leader.node.is_leader()
