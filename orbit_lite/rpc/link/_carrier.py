@@ -38,6 +38,7 @@ class Flow:
     """
 
     id = 1
+    is_in_line = False
     peer = SimpleNamespace(max_header_list_size=16 * 1024)
     send_window = 1 << 31
     receive_window = unreturned = 0

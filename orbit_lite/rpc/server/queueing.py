@@ -65,7 +65,7 @@ class QueueWatch:
         self.is_due = self._is_alert(now - arrived, now)
         if self._timer is None:
             self._arm(stream.loop, now)
-        if is_critical(head.fields) or self._shedder.admit(arrived, now, self._patience_of(request)):
+        if is_critical(head.fields) or self._shedder.admit(arrived, now, self._patience_of(stream, request)):
             if self._shedder.spared_at == now:
                 self.turn.shorten(self._line)
             return None
@@ -75,11 +75,16 @@ class QueueWatch:
             log.warning(text, self._shedder.limit, self.shed, extra={"code": LoadShed.orb_code})
         return shed_reply(now - arrived)
 
-    def _patience_of(self, request: RequestHead) -> float:
+    def _patience_of(self, stream: Stream, request: RequestHead) -> float:
         """Return the seconds before which a call is not shed. Shedding loses no actor call: its caller retries."""
         if not isinstance(self._shedder.limit, DefaultValue) or is_actor_call(request.path):
             return 0.0
-        return inf if request.timeout is None else _PATIENCE * request.timeout
+        if request.timeout is None:
+            return inf
+        # Without the line, a new connection would wait to be accepted, which does not count. nginx dials for each call.
+        if stream.h2.id == 1 and stream.connection.inbox.is_in_line:
+            return request.timeout
+        return _PATIENCE * request.timeout
 
     def _is_alert(self, waited: float, now: float) -> bool:
         if waited > _NOTABLE * self._shedder.limit:

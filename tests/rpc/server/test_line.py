@@ -378,3 +378,13 @@ async def test_a_server_that_stops_sooner_tells_the_waiting_calls_that_they_have
     shop.server.close()
     assert [error.executed for error in await waiting] == [Executed.NO] * 3
     assert b"late" not in shop.begun
+
+
+async def test_a_proxy_that_dials_for_each_call_gets_no_call_shed_for_its_wait_in_line(shop):
+    await shop.start()
+    await shop.overload()
+
+    async def call_through_proxy():
+        return await call(await shop.connect(), ROUND / 40, timeout=3 * ROUND)
+
+    assert await asyncio.gather(*[call_through_proxy() for _ in range(10)]) == [b"None"] * 10
