@@ -12,7 +12,7 @@ import asyncio
 import concurrent.futures
 from collections.abc import Awaitable, Coroutine
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
@@ -89,9 +89,9 @@ class Outcome(asyncio.Future[_T]):
         return not self.done() and self.task.cancel(msg)
 
 
-def task_of(future: asyncio.Future[Any]) -> asyncio.Future[Any]:
-    """Return the task behind a result of `future_of`. Any other future is returned as it is."""
-    return future.task if isinstance(future, Outcome) else future
+def task_of(future: asyncio.Future[Any]) -> asyncio.Task[Any]:
+    """Return the task that `future_of` has started for a coroutine."""
+    return future.task if isinstance(future, Outcome) else cast("asyncio.Task[Any]", future)
 
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
 from typing import Any
 
-from orbit_lite._runtime.outcomes import future_of
+from orbit_lite._runtime.outcomes import future_of, task_of
 from orbit_lite.errors import Executed, NetworkError, OrbitError, OverloadedError, from_description
 
 __all__ = ["DeduplicationWindow"]
@@ -46,9 +46,9 @@ class DeduplicationWindow:
         self.duplicates = 0
 
     @property
-    def tasks(self) -> list[asyncio.Future[None]]:
+    def tasks(self) -> list[asyncio.Task[None]]:
         """The tasks that are handling a message at the moment."""
-        return list(self._running.values())
+        return [task_of(future) for future in self._running.values()]
 
     async def once(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:
         """Run `handle`, unless the outcome of an earlier run for `key` is still remembered.

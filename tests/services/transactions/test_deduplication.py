@@ -239,3 +239,15 @@ async def test_the_caller_of_a_cancelled_run_may_retry(window: DeduplicationWind
     assert caught.value.retryable
     await window.once("key", work := Work())
     assert work.runs == 1
+
+
+async def test_a_server_gets_real_tasks_also_on_a_loop_with_a_task_factory():
+    asyncio.get_running_loop().set_task_factory(lambda loop, work, **options: asyncio.Task(work, loop=loop, **options))
+    window = DeduplicationWindow(size=10, age=AGE, clock=Clock())
+    gate = asyncio.Event()
+    handling = asyncio.create_task(window.once("key", Work(gate=gate)))
+    await asyncio.sleep(0)
+    names = [task.get_name() for task in window.tasks]  # as the server's warning about a late task does
+    gate.set()
+    await handling
+    assert names == ["a transaction message"]
