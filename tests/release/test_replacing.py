@@ -47,7 +47,10 @@ import asyncio, shutil, sys
 
 root, folder, *ports = sys.argv[1:]
 sys.path.append(root)
-from tests.laws.members.cluster import Cluster
+from tests.laws.members.cluster import Cluster, RaftConsensus
+
+stop = RaftConsensus.stop  # the release's never hands over, and has no argument for that
+RaftConsensus.stop = lambda node, hand_over=False: stop(node)
 
 async def main():
     cluster = Cluster(folder, iter(ports).__next__)
