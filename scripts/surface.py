@@ -478,7 +478,8 @@ def programs_of(page: Path) -> str:
     parts = re.findall(r"^```.*?^```$|^<!-- [^\n]* -->$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
     if not any(part.startswith("```python") for part in parts):
         return ""
-    kept = (part for part in parts if not re.search(r"^```text$|pip install|\./scripts/", part, re.MULTILINE))
+    left_out = r"^```text$|pip install (?!--no-deps --target)|\./scripts/"  # that form only fetches .proto files
+    kept = (part for part in parts if not re.search(left_out, part, re.MULTILINE))
     return "\n\n".join(kept) + "\n"
 
 
