@@ -115,7 +115,7 @@ def test_without_a_home_nothing_is_known(monkeypatch: pytest.MonkeyPatch, tmp_pa
 async def test_clients_and_probes_find_a_node_that_is_not_at_the_default_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite._client.client._DEFAULT", "http://localhost:1")
+    monkeypatch.setattr("orbit_lite._client.surroundings.DEFAULT", "http://localhost:1")
     monkeypatch.setattr("orbit_lite.cli.places.DEFAULT_ENDPOINT", "http://localhost:1")
     monkeypatch.delattr("orbit_lite.cli._node.health._health")  # the slow way
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
