@@ -85,8 +85,11 @@ async def test_members_that_restart_at_each_others_addresses_find_each_other(nam
 async def test_a_member_whose_old_address_a_stranger_has_taken_is_found(names, member, caplog, stranger):
     async with AsyncExitStack() as stack:
         a = await stack.enter_async_context(member("a.test", HOSTS["a.test"]))
-        async with member("b.test", HOSTS["b.test"]), member("c.test", HOSTS["c.test"]):
+        async with member("b.test", HOSTS["b.test"]) as b, member("c.test", HOSTS["c.test"]) as c:
             await a.propose("data", b"before")
+            await until(lambda: b.node_id in a.store.peers() and a.node_id in b.store.peers())
+            await b.read()  # b can win later only if its log is as long as a's, which a hand-over would lengthen
+            await asyncio.gather(b.stop(hand_over=False), c.stop(hand_over=False))
         name = "c.test" if stranger == "another member" else "b.test"
         cluster_id = "another" if stranger == "of another cluster" else "default"
         alone = member(name, HOSTS["b.test"], disk="theirs", founders=[NodeId(name)], cluster_id=cluster_id)
