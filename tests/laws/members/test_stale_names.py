@@ -81,7 +81,6 @@ async def test_members_that_restart_at_each_others_addresses_find_each_other(nam
         assert sorted(await writes) == [b"2", b"3", b"4"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stranger", ["of another cluster", "of a cluster of the same name", "another member"])
 async def test_a_member_whose_old_address_a_stranger_has_taken_is_found(names, member, caplog, stranger):
     async with AsyncExitStack() as stack:
@@ -96,8 +95,9 @@ async def test_a_member_whose_old_address_a_stranger_has_taken_is_found(names, m
         alone = member(name, HOSTS["b.test"], disk="theirs", founders=[NodeId(name)], cluster_id=cluster_id)
         await stack.enter_async_context(alone)
         b = await stack.enter_async_context(member("b.test", "127.0.0.5"))
-        await until(lambda: refusals(caplog) and b.is_leader())  # b reaches a, but a does not reach b
+        await until(b.is_leader)  # b reaches a, but a does not reach b
         write = asyncio.create_task(a.propose("data", b"meanwhile", timeout=20))
+        await until(lambda: refusals(caplog))  # a follower may ask nothing of b before this write
         await asyncio.wait([write], timeout=0.5)
         names["b.test"] = "127.0.0.5"
         assert await write == b"2"
