@@ -1,5 +1,7 @@
 """The page "Ship your service" gives a working wheel with each back end, and a broken wheel without its lines."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -39,3 +41,20 @@ def test_the_wheel_serves_and_lacks_files_without_the_lines_for_its_back_end(rea
         warning = "…reflection cannot describe Orders: myshop/proto/descriptors.binpb is missing…docs/grpc/ship.md…"
         reader.run("the slip", "orbit-lite run myshop.handlers:Orders --grpc-port 50052 2>&1 &", warning)
         reader.run("the slip", "orbit-lite call localhost:50052 shop.v1.Orders/Place", "…\nhint: …docs/grpc/ship.md")
+
+
+def test_pytest_and_mypy_find_the_package_with_the_settings_of_the_page(tmp_path):
+    pytest.importorskip("mypy")
+    blocks = _BLOCK.findall(PAGE.read_text(encoding="utf-8"))
+    files = {name: code for _, name, code in blocks if name.endswith(".ini")}
+    files |= {"noxfile.py": "", "src/myshop/__init__.py": "price: int = 'free'"}
+    files["tests/test_shop.py"] = "def test_import(): import myshop"
+    for name, code in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(code, encoding="utf-8")
+
+    def output_of(tool):
+        return subprocess.run([sys.executable, "-m", tool], cwd=tmp_path, capture_output=True, check=False).stdout
+
+    assert b"1 passed" in output_of("pytest")
+    assert b"Incompatible types in assignment" in output_of("mypy")
