@@ -35,6 +35,8 @@ _TICK, _NOTABLE, _ALERT = 0.1, 0.25, 3.0
 #: The part of its timeout for which a call may wait, unless the program has set a limit. A larger part would let an
 #: overloaded server work on more calls that then expire.
 _PATIENCE = 0.25
+#: The part of its timeout after which a call has waited in line for too long, although it is not shed yet.
+_TOO_LONG = 0.9
 
 
 class QueueWatch:
@@ -52,6 +54,7 @@ class QueueWatch:
         #: Is short while patient calls overload the server, so that other clients' calls need not wait behind them.
         self.turn = Turn()
         self._line = Line()
+        self._outlasted = 0.0  # the longest timeout that the present line has proved too long for
         self._shedder = Shedder(inf if limit is None else limit)
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = inf
@@ -65,7 +68,8 @@ class QueueWatch:
         self.is_due = self._is_alert(now - arrived, now)
         if self._timer is None:
             self._arm(stream.loop, now)
-        if is_critical(head.fields) or self._shedder.admit(arrived, now, self._patience_of(stream, request)):
+        patience = self._patience_of(stream, request, now - arrived)
+        if is_critical(head.fields) or self._shedder.admit(arrived, now, patience):
             if self._shedder.spared_at == now:
                 self.turn.shorten(self._line)
             return None
@@ -75,15 +79,17 @@ class QueueWatch:
             log.warning(text, self._shedder.limit, self.shed, extra={"code": LoadShed.orb_code})
         return shed_reply(now - arrived)
 
-    def _patience_of(self, stream: Stream, request: RequestHead) -> float:
+    def _patience_of(self, stream: Stream, request: RequestHead, waited: float) -> float:
         """Return the seconds before which a call is not shed. Shedding loses no actor call: its caller retries."""
         if not isinstance(self._shedder.limit, DefaultValue) or is_actor_call(request.path):
             return 0.0
         if request.timeout is None:
             return inf
         # Without the line, a new connection would wait to be accepted, which does not count. nginx dials for each call.
-        if stream.h2.id == 1 and stream.connection.inbox.is_in_line:
-            return request.timeout
+        if stream.h2.id == 1 and stream.connection.inbox.is_in_line and request.timeout > self._outlasted:
+            if waited < _TOO_LONG * request.timeout:
+                return request.timeout
+            self._outlasted = request.timeout  # unless such calls are shed sooner, all of them expire in line
         return _PATIENCE * request.timeout
 
     def _is_alert(self, waited: float, now: float) -> bool:
@@ -104,6 +110,7 @@ class QueueWatch:
             self._timer, self._tick_at = None, inf
         if self._timer is None or now - self._shedder.spared_at > _ALERT * self._shedder.limit:
             self.turn.restore()
+            self._outlasted = 0.0
 
     def close(self) -> None:
         """Cancel the timer that measures the event loop's delay. The next call would set it again."""

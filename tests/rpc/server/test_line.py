@@ -380,11 +380,40 @@ async def test_a_server_that_stops_sooner_tells_the_waiting_calls_that_they_have
     assert b"late" not in shop.begun
 
 
+async def call_through_proxy(shop, timeout):
+    """Return whether a call is answered in time, if it has a connection of its own as behind nginx."""
+    with suppress(OrbitError):
+        async with rpc.Channel(HOST, shop.port, config=LOYAL) as channel:
+            await channel.connect()
+            # This client shares the server's loop, so a late answer may overtake its timer.
+            return await seconds_for(call(channel, ROUND / 40, timeout=timeout)) < timeout
+    return False
+
+
 async def test_a_proxy_that_dials_for_each_call_gets_no_call_shed_for_its_wait_in_line(shop):
     await shop.start()
     await shop.overload()
+    assert all(await asyncio.gather(*[call_through_proxy(shop, 3 * ROUND) for _ in range(10)]))
 
-    async def call_through_proxy():
-        return await call(await shop.connect(), ROUND / 40, timeout=3 * ROUND)
 
-    assert await asyncio.gather(*[call_through_proxy() for _ in range(10)]) == [b"None"] * 10
+async def test_a_call_that_expires_in_line_gets_no_call_with_a_longer_timeout_shed(shop):
+    await shop.start()
+    await shop.overload()
+    timeouts = [ROUND / 10, *[3 * ROUND] * 10]
+    hasty, *patient = await asyncio.gather(*[call_through_proxy(shop, timeout) for timeout in timeouts])
+    assert not hasty
+    assert all(patient)
+
+
+async def test_a_lasting_overload_through_such_a_proxy_is_shed_before_its_calls_expire(shop):
+    await shop.start()
+    await shop.overload()
+    shop.end_load()
+    calls = []
+    began = time.monotonic()
+    while (elapsed := time.monotonic() - began) < 6 * ROUND:
+        while len(calls) < 1.5 * 40 * elapsed / ROUND:  # the server can answer two thirds of them
+            calls.append(asyncio.create_task(call_through_proxy(shop, 1.5 * ROUND)))
+        await asyncio.sleep(ROUND / 40)
+    later = (await asyncio.gather(*calls))[len(calls) // 3 :]
+    assert sum(later) > len(later) / 3
