@@ -41,7 +41,8 @@ _WEB_HINT = (
 )
 _DESCRIPTORS_HINT = (
     "the name is right, but the server cannot describe that service. "
-    "A server of orbit-lite needs the file descriptors.binpb of its generated package: see docs/grpc/ship.md"
+    "A server of orbit-lite needs the file descriptors.binpb of its generated package: see docs/grpc/ship.md. "
+    "A program that calls reflection_services must pass that file's content as descriptors: see docs/grpc/embed.md"
 )
 
 

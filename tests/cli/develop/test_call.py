@@ -64,6 +64,7 @@ async def test_a_service_without_descriptors_is_not_taken_for_a_wrong_name(orbit
             assert told.status == 1
             assert "has that service, but not its descriptors" in told.err
             assert "descriptors.binpb of its generated package: see docs/grpc/ship.md" in told.err
+            assert "reflection_services must pass" in told.err
         assert "correct the name" in (await asyncio.to_thread(orbit, "call", address, "shop.Shopp/Buy")).err
 
 
