@@ -1,5 +1,6 @@
 """The noxfile of docs/examples/notes, without new environments. `./scripts/example notes` also runs PyPy."""
 
+import sys
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -27,6 +28,9 @@ def test_the_project_passes_its_checks_and_its_wheel_has_the_ignored_classes(rea
         pytest.importorskip(tool)
     reader.run("the copy", "cp -R /path/to/orbit-lite/docs/examples/notes/. .", None)
     Path("bank.py").unlink()  # the reader has it for other pages
+    Path("example.py").write_text("import sys\nimport os\n\nprint(os.name, sys.platform)\n", encoding="utf-8")
+    Path("venv/bin").mkdir(parents=True)
+    Path("venv/bin/python").symlink_to(sys.executable)  # an sdist with such a link cannot be unpacked
     reader.run("the copy", "nox --no-venv --no-install -s lint types", None)
     reader.run("the copy", "python -m build", None)
     with ZipFile("dist/notes-1.0-py3-none-any.whl") as wheel:

@@ -26,12 +26,14 @@ def test_the_wheel_serves_and_lacks_files_without_the_lines_for_its_back_end(rea
     [project] = [code for _, name, code in blocks if name == "pyproject.toml" and back_end in code]
     save = reader.save
     monkeypatch.setattr(reader, "save", lambda name, code: save(name, project if name == "pyproject.toml" else code))
+    Path("venv/bin").mkdir(parents=True)
+    Path("venv/bin/python").symlink_to(sys.executable)  # an sdist with such a link cannot be unpacked
     follow(PAGE, reader, request)
     assert back_end in Path("myshop-1.0.dist-info/WHEEL").read_text(encoding="utf-8")
     assert Path("myshop/py.typed").exists()
 
     save("pyproject.toml", project.partition("[tool.")[0])
-    reader.run("the slip", "rm -rf dist myshop src/myshop.egg-info", None)
+    reader.run("the slip", "rm -rf dist myshop venv src/myshop.egg-info", None)
     reader.run("the slip", "python -m build", None)
     reader.run("the slip", "pip install ./dist/*.whl", None)
     assert Path("myshop/handlers.py").exists()
