@@ -82,6 +82,9 @@ BY_VERSION = paths("""actors/workflows admin/stalls architecture/test_*_internal
     background client config converters errors generator model node/settings node/shards node/test_process.py
     node/test_tasks.py release/test_libraries.py security/test_authority.py services/actors telemetry
     testing/test_clock.py testing/test_plugin.py testing/test_threads.py""")
+#: Tests that the gate repeats on PyPy. `network_pypy` has the rest of their packages.
+FIRST_ON_PYPY = paths("""converters/test_actors.py converters/test_stream.py raft/core raft/test_consensus.py
+    rpc/client/test_pool.py rpc/server/test_serving.py""")
 WORKFLOWS_AND_CLOCKS = paths("actors/workflows actors/scheduled actors/queues jobs")
 WITH_PEERS = paths("interop grpcio services/test_health_client.py services/test_reflection.py")
 #: Tests whose outcome depends on the version of etcd or PostgreSQL.
@@ -136,7 +139,7 @@ SUITES = {
 }
 ON_PYPY = {
     "pypy": [f"--files-with=pypy -m 'pypy and not (same_everywhere or {OWN})'"],
-    "pypy_short": [f"-m '{SHORT}' {paths('converters raft rpc/client/test_pool.py rpc/server/test_serving.py')}"],
+    "pypy_short": [f"-m '{SHORT} and not same_everywhere' {FIRST_ON_PYPY}"],
     "pypy_full": [f"--files-with=pypy -m 'pypy and not {OWN}'"],
     "network_pypy": [NETWORK_LAWS, f"-m '{SHORT} and not same_everywhere' {NETWORK}"],
 }

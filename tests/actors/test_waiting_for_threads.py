@@ -185,6 +185,7 @@ print(len(mailer.begun))
 """
 
 
+@pytest.mark.slow
 @needs.signals
 @pytest.mark.parametrize("program", ["script", "server"])
 async def test_ctrl_c_begins_no_waiting_step(program, pytestconfig):

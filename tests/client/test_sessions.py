@@ -187,6 +187,7 @@ async def printed_by(program, *arguments):
     return done.stdout.split()
 
 
+@pytest.mark.slow
 @needs.fork
 async def test_forked_children_have_their_own_call_ids(node, monkeypatch):
     ids, handle = [], node.actors.handle
@@ -201,6 +202,7 @@ async def test_forked_children_have_their_own_call_ids(node, monkeypatch):
     assert len(set(ids)) == 6
 
 
+@pytest.mark.slow
 @needs.fork
 @pytest.mark.parametrize("kind", ["asyncio", "uvloop"])
 async def test_a_child_leaves_its_parents_connections_and_transaction_alone(node, kind):
@@ -208,11 +210,13 @@ async def test_a_child_leaves_its_parents_connections_and_transaction_alone(node
     assert await printed_by("inside_a_transaction", node.url, kind) == ["child", "1", "parent", "20", "dials", "1", "1"]
 
 
+@pytest.mark.slow
 @needs.fork
 async def test_a_node_that_was_made_before_a_fork_starts_once_and_serves_only_its_process():
     assert await printed_by("with_a_node", "") == ["refused", "NO", "1", "stopped"]
 
 
+@pytest.mark.slow
 @needs.fork
 async def test_a_node_with_files_starts_only_in_the_process_that_made_it(tmp_path):
     assert await printed_by("with_a_node", tmp_path) == ["stopped", "refused", "NO", "1"]

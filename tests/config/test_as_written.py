@@ -219,6 +219,7 @@ _VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*is deprecated:DeprecationWarning")
 @settings(max_examples=settings().max_examples * 2)
 @given(_VALUES)

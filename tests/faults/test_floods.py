@@ -279,6 +279,7 @@ async def test_a_mixture_below_each_limit_meets_the_last_one(serve: Serve) -> No
 # ---------------------------------------------------------------- fairness
 
 
+@pytest.mark.slow
 async def test_one_connection_takes_a_few_requests_a_turn(serve: Serve) -> None:
     attacked = await serve(max_queue_time=None)  # else a busy machine sheds some
     peer = await attacked.connect()

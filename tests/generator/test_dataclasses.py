@@ -135,6 +135,7 @@ def test_a_drawn_message_equals_its_decoded_bytes(none, data):
     assert decode(none.Blob, encode(none.Blob(ratios=[math.nan]))) == none.Blob(ratios=[math.nan])
 
 
+@pytest.mark.slow
 def test_fastapi_takes_and_returns_messages_and_describes_them(none):
     fastapi = pytest.importorskip("fastapi")
     from fastapi.testclient import TestClient

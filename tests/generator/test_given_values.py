@@ -297,6 +297,7 @@ class Twins:
         self.theirs.MergeFrom(self.of_google({name: given}))
 
 
+@pytest.mark.slow
 @settings(max_examples=4 * settings().max_examples)
 @given(fields=CONSTRUCTIONS, steps=st.lists(STEPS, max_size=8))
 def test_constructions_assignments_copies_and_pickles_give_the_bytes_of_google_protobuf(made, nullable, fields, steps):

@@ -145,6 +145,7 @@ def test_the_first_call_may_be_made_at_exit(run, ours):
     assert run(program) == ["b'last'"]
 
 
+@pytest.mark.slow
 @pytest.mark.server
 def test_every_name_that_grpcio_exports_is_there(run):
     grpc = pytest.importorskip("grpc")
@@ -177,6 +178,7 @@ def test_an_agent_sees_the_import_of_private_modules_and_its_patches_see_each_ca
     assert run(agent, ECHO, program) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.server
 def test_public_classes_are_also_in_the_modules_where_grpcio_defines_them(run):
     grpc = pytest.importorskip("grpc")

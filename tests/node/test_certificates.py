@@ -309,6 +309,7 @@ async def test_a_probe_without_tls_learns_whether_the_node_is_healthy_and_nothin
             await NodeAdminStub(channel).get_status(GetStatusRequest())
 
 
+@pytest.mark.slow
 @signs
 async def test_a_node_restarts_with_its_first_command_after_the_ca_was_rotated(
     founder: OrbitNode, tmp_path: Path

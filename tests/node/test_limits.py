@@ -245,6 +245,7 @@ async def test_an_abort_never_counts_as_executed_even_if_its_node_does_not_say()
     assert error.executed is Executed.MAYBE
 
 
+@pytest.mark.slow
 async def test_arguments_are_limited_where_they_are_sent(ways: list[Any]) -> None:
     limit = TABLE[what := "arguments that are sent"][0]
     home, other, client = ways
@@ -276,6 +277,7 @@ async def test_the_id_of_a_call_is_limited_but_not_the_calls_that_it_causes(ways
         assert await raw(node, "chain", "[10]", call_id="x" * limit) == "10"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_a_result_larger_than_an_entry_and_a_message_arrives_on_every_way(tmp_path: Path, shards: int) -> None:
     size, transport = 2 * MB, TransportConfig(max_message_size=1_800_000)

@@ -533,6 +533,7 @@ async def test_a_leader_that_is_busy_lets_a_follower_finish_its_snapshot(lab: La
     assert stored.index > 100 + CONFIG.snapshot_entries, "it takes none any more"
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_a_follower_catches_up_with_a_snapshot_while_more_is_written_than_the_log_keeps(lab: Lab) -> None:
     """Sending the snapshot takes so long that the follower is far behind when it has it."""

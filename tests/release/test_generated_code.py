@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from releases import EARLIER, RELEASES, environment, python
+from tests.release.gating import last_in_gate
 
 FEATURES = Path(__file__).parents[1] / "codec" / "features.binpb"
 
@@ -28,8 +29,7 @@ def output_of(command, variables, folder=None):
 
 
 @pytest.mark.slow
-@pytest.mark.gate
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", last_in_gate(RELEASES))
 def test_the_generated_package_of_a_release_writes_what_it_wrote_there(code_of, commit):
     variables = environment(None)
     variables["PYTHONPATH"] = f"{code_of(commit) / 'gen'}:{variables['PYTHONPATH']}"

@@ -11,10 +11,13 @@ from releases import RELEASES, environment, runs
 from releases.bank import Account
 from releases.chores import Household, jobs, mend, phone, sweep, wash
 from tests import needs
+from tests.release.gating import last_in_gate
 from tests.release.test_shop import command, load_dump
 
+COMMITS = RELEASES[5:]
 
-@pytest.fixture(params=RELEASES[5:])
+
+@pytest.fixture(params=COMMITS)
 def files(request, files_of, monkeypatch):
     monkeypatch.setattr(runs, "outside", runs.Outside())
     return files_of(request.param, "jobs")
@@ -48,6 +51,8 @@ async def test_jobs_go_on_from_their_folder_or_a_backup(files, source):
         await check_jobs(node)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
 async def test_jobs_go_on_from_an_export(files):
     async with OrbitNode(port=0, data_dir=files / "new", actors=[Household]) as node:
         await command("actors", "import", str(files / "jobs.jsonl"), "--endpoint", node.url)

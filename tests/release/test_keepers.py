@@ -6,10 +6,11 @@ import pytest
 
 from releases import RELEASES
 from releases.keepers import RECORDED_AT, run
+from tests.release.gating import last_in_gate
 
 pytest.importorskip("pydantic")
 
-pytestmark = [pytest.mark.slow, pytest.mark.gate]
+pytestmark = pytest.mark.slow
 
 #: Each data folder, and the values in it. Release 0.9.0 could not save all values with the same imports.
 RECORDED = [
@@ -20,7 +21,7 @@ RECORDED = [
 ]
 
 
-@pytest.mark.parametrize(("commit", "data_dir", "values"), RECORDED)
+@pytest.mark.parametrize(("commit", "data_dir", "values"), last_in_gate(RECORDED))
 def test_each_value_opens_whole_and_gets_protobufs_form_at_its_next_change(commit, data_dir, values, files_of):
     folder = files_of(commit, "keepers")
     variables = values | {"KEEPERS_NOW": str(RECORDED_AT + 7200)}

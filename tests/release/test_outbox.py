@@ -10,11 +10,13 @@ import pytest
 
 from releases import RELEASES, environment
 from tests import needs
+from tests.release.gating import last_in_gate
 
+COMMITS = RELEASES[6:]
 LETTERS = [f"letter {number}" for number in range(24)]
 
 
-@pytest.fixture(params=RELEASES[6:])
+@pytest.fixture(params=COMMITS)
 def files(request, files_of):
     return files_of(request.param, "outbox")
 
@@ -30,7 +32,7 @@ def test_the_recording_has_a_row_in_each_state(files):
 
 
 @pytest.mark.slow
-@pytest.mark.gate
+@pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
 @pytest.mark.django6
 @needs.any_django_tasks
 def test_rows_and_running_tasks_go_on_once(files):

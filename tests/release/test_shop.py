@@ -31,6 +31,7 @@ from releases.runs import STATUSES, Declined, Flow, run_of
 from releases.shop import Order, Sale, Till, entry, events
 from releases.writing import command
 from tests.release import depot_checks
+from tests.release.gating import last_in_gate
 from tests.release.test_earlier import check_accounts
 
 #: ":old" marks what the release did and saved, and ":new" what is left to do.
@@ -72,9 +73,11 @@ DUE = ("sleeps", "overdue_signal", "gathers", "overdue_limit", "children", "retr
 WITH_DEPOT = RELEASES[3:]
 #: Their recordings also have the runs of `releases.office`, and a cluster on PostgreSQL alone.
 WITH_OFFICE = RELEASES[4:]
+#: All releases that have left a recording of the shop.
+WITH_SHOP = RELEASES[2:]
 
 
-@pytest.fixture(params=RELEASES[2:])
+@pytest.fixture(params=WITH_SHOP)
 def commit(request):
     return request.param
 
@@ -199,7 +202,7 @@ async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_th
 
 
 @pytest.mark.slow
-@pytest.mark.gate
+@pytest.mark.parametrize("commit", last_in_gate(WITH_SHOP))
 async def test_an_export_goes_on_in_a_new_cluster(commit, files):
     async with shop_node(commit, has_schedules=False, data_dir=files / "new") as node:
         await command("actors", "import", str(files / "shop.jsonl"), "--endpoint", node.url)
@@ -224,7 +227,7 @@ async def test_a_postgresql_schema_goes_on(commit, files, postgres):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [*WITH_OFFICE[:-1], pytest.param(WITH_OFFICE[-1], marks=pytest.mark.gate)])
+@pytest.mark.parametrize("commit", last_in_gate(WITH_OFFICE))
 @pytest.mark.usefixtures("files")
 async def test_a_cluster_on_postgresql_alone_goes_on(commit, files_of, postgres):
     url = await load_dump(files_of(commit, "cluster"), postgres)

@@ -441,6 +441,7 @@ def test_the_port_of_another_command_is_refused_even_before_that_serves(run, mod
     assert "another process has it" in run("till:Till", "-p", port, *mode).error()
 
 
+@pytest.mark.slow
 def test_a_killed_worker_is_replaced_until_none_serves_and_none_can_start(run, tmp_path):
     command = run("till:Till", *WORKERS).ready()
     first, second = (int(re.search(r"is process (\d+)", command.logs("is process"))[1]) for _ in range(2))
@@ -479,6 +480,7 @@ def trusting(authority, client=None):
     return context
 
 
+@pytest.mark.slow
 def test_with_roots_both_ports_demand_a_certificate_and_only_health_works_without_tls(run, authority):
     own, client = authority.issue(), authority.issue(dns="")
     command = run(

@@ -35,6 +35,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_django_is_neither_imported_nor_configured(monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "no_such_settings")
     done = subprocess.run([sys.executable, "-c", WITHOUT_SETTINGS], capture_output=True, text=True)

@@ -17,6 +17,7 @@ APP = Path(__file__).with_name("nested_app.py")
 CHECKS = ["channels", "tls", "grpcio", "actors"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_spec("nest_asyncio") is None, reason="nest_asyncio is not installed")
 @pytest.mark.skipif(sys.version_info >= (3, 14), reason="nest_asyncio breaks asyncio.current_task and asyncio.timeout")
 @pytest.mark.parametrize("when", ["first", "late"])

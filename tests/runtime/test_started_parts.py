@@ -21,11 +21,13 @@ def run(folder, *arguments, options=()):
     return done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["server", "raft", "raft_in_memory", "node", "workflows"])
 def test_a_started_part_imports_nothing(part, tmp_path):
     run(tmp_path, part, "watch")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["server", "raft"])
 def test_the_network_layer_runs_with_the_smallest_install(part, tmp_path):
     left_out = ["click", "cronsim", "h11", "h2", "hyperframe", "multidict", "rich", "uvicorn"]
@@ -33,11 +35,13 @@ def test_the_network_layer_runs_with_the_smallest_install(part, tmp_path):
     run(tmp_path, part, "watch", options=["-c", f"{block}; runpy.run_path(sys.argv[0], run_name='__main__')"])
 
 
+@pytest.mark.slow
 async def test_a_started_client_imports_nothing(tmp_path):
     async with OrbitNode(port=0, actors=[started_parts.bell_class(has_workflow=True)]) as node:
         await asyncio.to_thread(run, tmp_path, "client", "watch", node.url)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "chroot") or os.geteuid() != 0, reason="only root may call chroot")
 @pytest.mark.parametrize("part", ["server", "raft", "node"])
 def test_a_part_serves_and_stops_after_chroot(part, tmp_path):

@@ -5,6 +5,8 @@ import py_compile
 import subprocess
 import sys
 
+import pytest
+
 from orbit_lite._runtime import program
 
 SHOP = """
@@ -35,6 +37,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_a_default_from_a_setting_stays_and_an_unused_read_only_warns(tmp_path):
     source = tmp_path / "shop.py"
     source.write_text(SHOP, encoding="utf-8")

@@ -516,6 +516,7 @@ def test_a_table_has_no_column_for_an_interpreter_that_did_not_run_its_scenario(
     assert "| figure | median | beside |\n" in table
 
 
+@pytest.mark.slow
 def test_a_run_that_would_drop_the_column_of_another_interpreter_is_refused(tmp_path):
     page = tmp_path / "page.md"
     page.write_bytes(PAGE.read_bytes())

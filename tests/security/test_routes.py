@@ -204,6 +204,7 @@ async def test_no_route_serves_a_client_that_no_rule_names(tmp_path):
             assert await asyncio.to_thread(status, path) == 403
 
 
+@pytest.mark.slow
 async def test_a_run_knows_its_launcher_and_is_kept_from_others_through_another_node(tmp_path):
     async with (
         founder(tmp_path / "1") as node,

@@ -55,6 +55,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @needs.fork
 @pytest.mark.pypy
 def test_a_forked_child_is_no_node(tmp_path):

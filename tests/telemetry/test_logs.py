@@ -532,6 +532,7 @@ def test_counted_events_keep_no_traceback(clock: Clock) -> None:
     assert not run.first.args
 
 
+@pytest.mark.slow
 def test_an_actor_that_raises_and_a_worker_that_dies_are_seen_by_a_program_that_configured_nothing() -> None:
     program = """
         import asyncio, os, signal

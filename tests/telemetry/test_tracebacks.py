@@ -1,5 +1,6 @@
 """The text of a traceback that is saved."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -50,6 +51,7 @@ def test_an_exception_that_refuses_to_be_read_keeps_its_name():
     assert traceback_text(Shy()) == "Shy"
 
 
+@pytest.mark.slow
 @settings(max_examples=20, deadline=None)
 @given(st.text(st.characters(), max_size=20), st.integers(1, 500), st.integers(1, 40))
 def test_any_chain_gives_bounded_text_that_can_be_sent_and_printed(message, repeats, length):

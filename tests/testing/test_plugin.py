@@ -7,6 +7,8 @@ import sys
 import textwrap
 from pathlib import Path
 
+import pytest
+
 PROJECT = """
     import asyncio, socket
     from dataclasses import dataclass
@@ -50,6 +52,7 @@ def run(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=folder, capture_output=True, text=True)
 
 
+@pytest.mark.slow
 def test_the_fixtures_work_without_any_setting_and_without_hypothesis(tmp_path: Path) -> None:
     (tmp_path / "test_mine.py").write_text(textwrap.dedent(PROJECT), "utf-8")
     (tmp_path / "conftest.py").write_text("import sys\nsys.modules['hypothesis'] = None\n", "utf-8")
@@ -57,6 +60,7 @@ def test_the_fixtures_work_without_any_setting_and_without_hypothesis(tmp_path: 
     assert "3 passed" in told.stdout, told.stdout + told.stderr
 
 
+@pytest.mark.slow
 def test_a_run_that_uses_none_of_it_loads_none_of_it(tmp_path: Path) -> None:
     test = """
         import sys

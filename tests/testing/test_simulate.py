@@ -213,6 +213,7 @@ def test_a_killed_node_runs_no_finally_block():
     play(scenario, 0)
 
 
+@pytest.mark.slow
 def test_a_caller_waits_for_a_run_through_any_number_of_crashes():
     async def scenario(cluster):
         cluster.register(Order, charge=Payments().charge)

@@ -48,6 +48,7 @@ def assert_draws(strategy, condition):
     assert condition(find(strategy, condition, settings=search, random=Random(0)))
 
 
+@pytest.mark.slow
 def test_every_strategy_of_the_module_draws() -> None:
     for name in orbit.__all__:
         strategy = orbit.protos(KeyProto) if name == "protos" else getattr(orbit, name)()
@@ -125,6 +126,7 @@ def test_keys_and_references_keep_to_the_kinds_asked_for(kind: KeyKind) -> None:
     check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "members"),
     [
@@ -194,6 +196,7 @@ def test_protos_draw_enum_numbers_without_a_name() -> None:
     assert_draws(orbit.protos(NodeInfoProto), lambda node: node.status.name is None)
 
 
+@pytest.mark.slow
 def test_a_failing_test_shows_the_message_as_it_was_drawn() -> None:
     @given(orbit.protos(MessageContentProto))
     @settings(database=None)
@@ -250,6 +253,7 @@ def test_the_package_loads_without_hypothesis_and_the_strategies_say_what_to_ins
     assert done.stdout.strip() == 'orbit_lite.testing.strategies needs Hypothesis: pip install "orbit-lite[testing]"'
 
 
+@pytest.mark.slow
 def test_all_names_of_the_package_load_without_hypothesis_and_a_check_says_what_to_install() -> None:
     program = (
         "import asyncio, sys; sys.modules['hypothesis'] = None\n"

@@ -83,6 +83,7 @@ def play(worlds: type[World], seed: int) -> None:
     worlds(plan, memory=chance.choice([0, 1000])).run(story)
 
 
+@pytest.mark.slow
 def test_faults_at_random_break_no_transaction(worlds: type[World]) -> None:
     for seed in range(40):
         play(worlds, seed)

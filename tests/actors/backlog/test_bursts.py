@@ -158,6 +158,7 @@ async def test_scheduled_calls_for_a_slow_actor_need_one_attempt_each(orbit):
     assert [await orbit.actor(Stock, key).take(0) for key in range(3)] == [9, 9, 9]
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_one_signal_wakes_many_parents_whose_children_share_an_actor(orbit):
     runs = [await orbit.launch(orbit.actor(Order, 0).parent, 4) for _ in range(10)]

@@ -79,6 +79,7 @@ class Shop:
         return [await self.context.wait("news") for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("origin", ["method", "call", "scheduled"])
 @pytest.mark.parametrize(
     "limit", [{"max_addressables": 12}, {"call_memory_bytes": 65_536}], ids=lambda one: next(iter(one))
@@ -97,6 +98,7 @@ async def test_each_piece_of_work_begins_once(monkeypatch, limit, origin):
     assert begun == {(name, key): 1 for name in ("buy", "take") for key in range(18)}
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_burst_of_signals_reaches_each_run_in_order():
     async with MemoryNode(actors=[Shop]) as node:

@@ -178,6 +178,7 @@ def test_the_runs_with_dormant_recoveries_of_a_dead_node_go_on_as_soon_as_timed_
     assert dormant <= timed + 0.2
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_the_runs_of_a_node_that_is_cut_off_get_other_nodes(cluster):
     await launch(cluster, "work", range(90))

@@ -98,6 +98,7 @@ async def test_a_scheduled_call_that_waits_for_itself_ends(orbit, way):
     assert all(begun[way, key] > 1 for key in range(3))
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_large_arguments_of_steps_wait_beyond_the_bytes_of_a_mailbox():
     async with MemoryNode(actors=[Shop]) as node:

@@ -5,6 +5,7 @@ import copy
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -253,6 +254,7 @@ class World(MemoryNode):
         await self.shelf.delete()
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(events, min_size=2, max_size=6), st.lists(st.sampled_from([0, 0.01, 0.1]), min_size=1, max_size=5))
 def test_collections_do_what_plain_ones_do(monkeypatch, events, delays):

@@ -69,6 +69,7 @@ async def test_a_remembered_order_shows_no_old_state_and_serves_no_later_query(o
     assert await pages(query) == [[*"ab"], [*"cd"], [*"gh"], [*"ij"], [*"kl"], ["m"]]
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_the_work_of_each_kind_of_query_grows_in_step_with_the_actors(orbit_node, monkeypatch):
     for name, value in {"PAGE_ITEMS": 4, "_FIRST": 2}.items():

@@ -124,6 +124,7 @@ def matches(sale, conditions):
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=max(30, settings().max_examples // 3))
 @given(st.lists(st.tuples(SALES, st.booleans()), min_size=3, max_size=14), st.lists(QUERIES, min_size=4, max_size=8))
 def test_queries_answer_like_a_filter_and_a_sort_however_small_the_pages_are(saved, queries):

@@ -108,6 +108,7 @@ async def test_a_key_that_waits_for_its_rate_holds_no_slot():
     ]
 
 
+@pytest.mark.slow
 async def test_a_backlog_beyond_memory_keeps_its_order():
     cls = jobs(Queue("q", concurrency=1), seen := Seen())
     keys = [chr(256 + number) for number in range(140)] + ["a"] * 70
@@ -128,6 +129,7 @@ LIMIT = st.none() | st.integers(1, 3)
 FATES = st.sampled_from(["end", "end", "cancel", "terminate", "retry", "restart"])
 
 
+@pytest.mark.slow
 @given(
     st.tuples(*[LIMIT] * 4),
     st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, 2), FATES), min_size=5, max_size=12),
@@ -328,6 +330,7 @@ async def test_a_run_that_need_not_wait_costs_its_queue_only_the_rows_of_its_slo
     assert rows == {"written": 3, "deleted": 1}  # the holder, and the summary in both turns
 
 
+@pytest.mark.slow
 async def test_runs_that_enter_a_long_queue_together_share_its_reads(monkeypatch):
     def read(journal, questions, read=Journal.read):
         reads.extend(each for each in questions if getattr(each, "space", None) == QUEUE)
@@ -349,6 +352,7 @@ async def test_runs_that_enter_a_long_queue_together_share_its_reads(monkeypatch
     assert seen.order == "a" * 100 + "b" * 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("delay", "most"), [(0, 1), (11, 3)])
 async def test_a_backlog_does_not_poll_even_if_its_queue_is_slow(monkeypatch, delay, most):
     async def slowly(self, count, grant=Line.grant):

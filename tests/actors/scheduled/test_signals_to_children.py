@@ -85,6 +85,7 @@ async def test_no_crash_loses_the_signal(cluster, victim, delay):
     assert all([await run.result() for run in runs])
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_signal_waits_for_the_deploy_of_its_child_and_says_so(node):
     run = await node.launch(node.actor(Order, 1).fulfil, "call")

@@ -92,6 +92,7 @@ async def until(condition):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_subscribers_take_no_places_from_calls_share_their_bytes_and_leave_with_break(auction, monkeypatch):
     written, write = [], _subscriptions._write_update
     monkeypatch.setattr(_subscriptions, "_write_update", lambda update: written.append(update.text) or write(update))

@@ -165,6 +165,7 @@ async def on_engine(node, layers, cause, seconds, in_transaction):
     return sorted(effects)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from(CLEANUPS + TASKS), min_size=1, max_size=4, unique=True),
     st.sampled_from(CAUSES),

@@ -80,6 +80,7 @@ async def finish(folder):
         return {name: await node.get_run(node.actor(Order).flow, name).result(30) for name in FLOWS}
 
 
+@pytest.mark.slow
 def test_runs_of_another_python_end_with_what_they_saw_there(tmp_path):
     own = [str(Path(package.__file__).parents[1]) for package in (orbit_lite, orbit_proto)]
     paths = os.pathsep.join([*own, *site.getsitepackages()])

@@ -21,6 +21,7 @@ def now():
     return asyncio.get_running_loop().time()
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_waiting_run_holds_no_task_no_code_and_no_actor(node):
     effects, variables = [], []
@@ -296,6 +297,7 @@ main()
 """
 
 
+@pytest.mark.slow
 def test_a_loop_that_catches_everything_stops_neither_its_node_nor_the_exit():
     ended = subprocess.run(
         [sys.executable, "-c", LOOP_THAT_CATCHES_ALL], capture_output=True, text=True, timeout=120, check=True

@@ -143,6 +143,7 @@ def test_wrong_use_says_what_is_missing(orbit: Orbit, arguments: list[str], mess
     assert (told.status, message in told.err) == (2, True), told.err
 
 
+@pytest.mark.slow
 def test_find_takes_values_by_their_field_and_shows_states_whole(orbit: Orbit, bank: str) -> None:
     note = "[bold]\x1b[2J\n" + "x" * 5000
     for floor, code in enumerate(["123", "null", None]):

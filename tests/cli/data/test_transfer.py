@@ -100,6 +100,7 @@ def test_a_mistake_early_in_a_long_file_is_named(orbit, file, monkeypatch):
         assert orbit("actors", "audit", endpoint).out == "no operator has changed anything\n"
 
 
+@pytest.mark.slow
 def test_an_import_ends_on_ctrl_c_while_its_pipe_is_silent(start):
     with running() as endpoint:
         process = start("actors", "import", "-", endpoint)

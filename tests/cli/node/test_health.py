@@ -72,6 +72,7 @@ def test_a_timeout_is_2_or_3(orbit: Orbit, silent: str) -> None:
     assert orbit("health", "-e", silent, "--timeout", "100ms").status in (2, 3)
 
 
+@pytest.mark.slow
 def test_a_drained_node_is_4_says_why_and_takes_no_calls(orbit: Orbit, own_node: dict[str, Any]) -> None:
     url = own_node["url"]
     assert orbit("drain", "-e", url, "--timeout", "20s").out == "drained: 0 calls finished, 0 were cancelled\n"
@@ -89,6 +90,7 @@ def test_a_drained_node_is_4_says_why_and_takes_no_calls(orbit: Orbit, own_node:
     assert '"executed": "no"' in refused.err
 
 
+@pytest.mark.slow
 def test_a_watch_tells_changes_and_ends_with_3_when_the_node_is_gone(
     orbit: Orbit, start: Callable[..., Any], own_node: dict[str, Any]
 ) -> None:

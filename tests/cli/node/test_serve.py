@@ -65,6 +65,7 @@ def test_a_sigterm_that_is_repeated_at_once_is_the_same_request(start: Start) ->
     assert "second signal" not in err
 
 
+@pytest.mark.slow
 def test_a_node_ends_with_its_parent(start: Start) -> None:
     """If its parent is killed, a child only notices that stdin closes."""
     process = start(*NODE, "--json", "--die-with-parent")

@@ -59,6 +59,7 @@ async def test_a_stream_ends_when_the_log_is_set_back_however_it_goes_on(connect
     assert (await follower.read("lost"))[0] is None
 
 
+@pytest.mark.slow
 async def test_a_stream_ends_with_its_server_even_if_it_has_seen_nothing_that_is_lost(connect):
     with LocalPostgres(fsync="off") as server:
         follower = await connect(server.url)

@@ -298,6 +298,7 @@ async def test_a_node_contradicts_a_wrong_suspicion_and_keeps_its_actors() -> No
         assert all(town.directories[victim].epoch_of(actor) for actor in town.actors_of(victim))
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_delays_that_grow_cost_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_leases, "_MEMORY", 20.0)

@@ -245,6 +245,7 @@ async def test_both_directions_of_a_stream_are_interleaved_with_a_js_client() ->
         assert [frame.error_code for frame in await js_side.relay.until("client", RstStreamFrame)] == [8]  # CANCEL
 
 
+@pytest.mark.slow
 async def test_a_js_client_that_does_not_read_holds_our_handler_back() -> None:
     async with js_client() as js_side:
         messages = 40
@@ -316,6 +317,7 @@ async def test_a_call_of_a_js_client_outlives_our_goaway_and_new_ones_are_unavai
         assert (await draining).finished == 1
 
 
+@pytest.mark.slow
 async def test_a_js_client_loses_no_call_when_its_connections_grow_old() -> None:
     async with js_client(ServerConfig(max_connection_age=0.1)) as js_side:
         calls = 0

@@ -107,6 +107,7 @@ async def test_a_later_sigterm_stops_at_once(command, question, tmp_path):
         assert "finished" not in [*await answer, *served.events]
 
 
+@pytest.mark.slow
 @needs.signals
 async def test_the_program_ends_by_pythons_own_steps(way, tmp_path):
     with Served(way, APP, tmp_path, options=["--drain-timeout=10s"]) as served:

@@ -124,6 +124,7 @@ async def test_a_node_that_hosts_actors_is_no_member_without_consensus(cluster: 
         assert f"start that node with --join 127.0.0.1:{first.port}" in problem
 
 
+@pytest.mark.slow
 async def test_operators_transfer_snapshot_and_remove(cluster: Cluster) -> None:
     first = next(iter(cluster.nodes.values()))
     await first.consensus.propose("data", b"x")
@@ -160,6 +161,7 @@ async def ready(node: OrbitNode, *, problem: str = "") -> None:
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_health_follows_what_a_node_can_really_do(cluster: Cluster) -> None:
     first, second, third = cluster.nodes.values()
     for node in (first, second, third):

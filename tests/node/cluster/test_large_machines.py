@@ -118,6 +118,7 @@ async def write(node: OrbitNode, *lines: bytes) -> None:
         await node.consensus.propose("lines", line)
 
 
+@pytest.mark.slow
 async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(cluster: Cluster) -> None:
     one = await cluster.start(N1, new_cluster=True)
     await write(one, b"first", bytes(1_000_000), b"x" * 1_000_000)

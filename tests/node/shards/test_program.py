@@ -56,6 +56,7 @@ def run(folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "app.py"], cwd=folder, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_a_class_of_the_script_runs_in_a_shard_that_ends_with_its_parent_even_if_it_blocks(tmp_path: Path) -> None:
     done = run(tmp_path)
     folder, said = done.stdout.splitlines()

@@ -375,6 +375,7 @@ class Nowhere(asyncio.Transport):
     abort = close
 
 
+@pytest.mark.slow
 @needs.asyncio_loop
 @needs.fast_paths
 async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) -> None:

@@ -70,6 +70,7 @@ async def test_late_calls_are_shed_without_running(connections: int) -> None:
             assert error.executed is Executed.NO
 
 
+@pytest.mark.slow
 async def test_a_pool_slows_a_burst_down_and_loses_no_call() -> None:
     patient = TransportConfig(retry_attempts=100, retry_backoff_initial=0.001, retry_backoff_multiplier=1.0)
     async with Server([busy := Busy()], config=IMPATIENT) as server, ConnectionPool(patient) as pool:

@@ -185,6 +185,7 @@ def all_who_answer(port: int, expected: set[int]) -> set[int]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_all_workers_serve_one_port_that_was_free_and_stop_by_signal(start: Callable[..., Parent], method: str) -> None:
     parent = start(method=method)
@@ -315,6 +316,7 @@ def test_invalid_arguments_are_refused() -> None:
     assert "main thread" in errors[0].message
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux shares the port")
 def test_a_second_program_on_the_port_warns_and_takes_it_over(start):
     first = start()

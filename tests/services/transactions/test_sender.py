@@ -412,6 +412,7 @@ async def test_the_service_and_the_sender_agree_on_who_failed(directory: Directo
     assert nobody.error.code is Status.NOT_FOUND
 
 
+@pytest.mark.slow
 async def test_exactly_the_targets_that_failed_have_errors_whatever_their_names(
     sender: GrpcTransactionMessageSender, host: Host, directory: Directory
 ) -> None:

@@ -163,6 +163,7 @@ async def test_a_message_reaches_the_handler_of_its_targets_type(
     assert (ledger.targets, others.targets) == (["Ledger:a"], ["Teller:a"])
 
 
+@pytest.mark.slow
 async def test_every_message_arrives_as_it_was_sent(connect: Any) -> None:
     everything = Participant()
     service = OrbitTransactionService(NODE, window_size=0)  # Hypothesis repeats itself, and shall be heard again

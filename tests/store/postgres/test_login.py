@@ -87,6 +87,7 @@ async def test_a_host_that_is_down_does_not_hide_that_another_one_refuses_the_no
         await is_encrypted(f"postgresql://127.0.0.1:{postgres.port},127.0.0.1:1/misspelt")
 
 
+@pytest.mark.slow
 async def test_a_url_as_providers_print_it_logs_in(server: LocalPostgres) -> None:
     query = "sslmode=require&channel_binding=require&connect_timeout=30&target_session_attrs=read-write&keepalives=1"
     url = url_of(server, "app:hunter2", f"{query}&application_name=till")
@@ -200,6 +201,7 @@ async def test_certificates_are_checked(server: LocalPostgres, tmp_path: Path) -
         await is_encrypted(by_certificate)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("postgres")
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 @pytest.mark.parametrize("signer", ["authority", "server"])
@@ -254,6 +256,7 @@ TRICKY = "a1 \t\x7f\x85\xa0\xad\xaaä\u0308\u0340\u05d0\u0627\u200b\u200e"
 TRICKY += "\u2168\ufb01\ufb1d\ue000\ufffd\u1d2c\U0001f511\U0002f868"
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(st.text(TRICKY, min_size=1, max_size=4).map(str.encode))
 @example("key\U0001f511".encode())

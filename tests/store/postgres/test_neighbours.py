@@ -71,6 +71,7 @@ def role_for(postgres, database_url, connections):
 # ---------------------------------------------------------------- connections
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["timeout", "close"])
 @pytest.mark.parametrize("is_pooled", [False, True])
 async def test_a_commit_that_is_given_up_stops_waiting_for_the_standby(postgres, end, is_pooled):
@@ -140,6 +141,7 @@ async def test_exports_take_turns(connect, monkeypatch):
         assert list(snapshot.outcomes()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("question", ["recall", "begin", "answer"])
 async def test_no_node_reports_a_visible_commit_that_the_standby_lacks(connect, postgres, monkeypatch, question):
     (journal, _), (other, store) = await connect(), await connect()

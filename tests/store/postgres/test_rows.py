@@ -156,6 +156,7 @@ async def test_a_long_reader_delays_the_upgrade_but_not_other_commits(connect, m
     await save(journal, ALICE, spaces=A_ROW)
 
 
+@pytest.mark.slow
 async def test_a_role_that_may_not_alter_tables_goes_on_and_is_told_the_way(connect, postgres, database_url):
     await connect()
     schema, role = database_url.rpartition("=")[2], f"role_{uuid.uuid4().hex}"
@@ -189,6 +190,7 @@ async def test_a_role_that_may_not_alter_tables_goes_on_and_is_told_the_way(conn
 # ---------------------------------------------------------------- races
 
 
+@pytest.mark.slow
 async def test_nodes_that_race_for_unique_keys_in_any_order_have_one_winner_each_and_no_deadlock(connect, postgres):
     journals, draw = [(await connect())[0] for _ in range(4)], random.Random(1)
     deadlocks = (postgres.folder / "log").read_text(encoding="utf-8").count("deadlock detected")
@@ -304,6 +306,7 @@ async def test_a_commit_with_rows_or_index_keys_takes_one_round_trip_and_so_does
     assert len(waits) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_analyzed", [False, True])
 async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(connect, postgres, database_url, is_analyzed):
     journal, store = await connect()

@@ -74,6 +74,7 @@ async def error_of_pasted(code, service):
     return raised.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "number"),
     [
@@ -94,6 +95,7 @@ async def test_a_planted_fault_is_shown_once_and_its_code_fails_on_a_new_service
     assert error.code.name == "DEADLINE_EXCEEDED" if fault == "Hang" else start.split()[0] in error.message
 
 
+@pytest.mark.slow
 async def test_a_correct_service_passes_and_a_seed_repeats_its_requests(carts):
     async def stored(seed):
         service = carts["Carts"]()

@@ -148,6 +148,7 @@ async def test_a_known_request_of_another_library_is_sent_and_shown():
     assert "ZeroDivisionError" in (await error_of_pasted(code, service)).message
 
 
+@pytest.mark.slow
 async def test_a_known_value_outlasts_many_refusals(api):
     titles = []
 

@@ -24,6 +24,7 @@ def test_the_bank_breaks_no_rule(first: int) -> None:
     assert len(set(BANK_FAULTS) & set(seen)) > len(BANK_FAULTS) / 2
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_run() -> None:
     first, second, other = run_bank(8), run_bank(8), run_bank(9)
     assert not first.problem

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from orbit_lite.cli._develop.sim import sim
 from orbit_lite.testing.simulation.directory import run_directory
 
 
+@pytest.mark.slow
 def test_no_actor_runs_twice_whatever_fails_and_a_seed_repeats_its_run() -> None:
     report = run_directory(1)
     assert report.ok, f"{report.problem}; again: orbit-lite sim --directory --seeds 1 --first-seed {report.seed}"

@@ -30,6 +30,7 @@ def test_seeds_have_every_effect_and_run_with_and_without_faults():
         assert any(report_of(seed).coverage.get(effect) for seed in range(1, 200, 2)), effect
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_run():
     first, second, other = run_programs(3), run_programs(3, traced=True), run_programs(5)
     assert not first.problem

@@ -26,6 +26,7 @@ def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
     assert seen["restart"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("faults", "effect"),
     [({"add voter"}, "add voter"), ({"isolation", "slow disk"}, "snapshot replaced while it was sent")],
@@ -77,6 +78,7 @@ def test_a_majority_that_is_none_is_noticed(monkeypatch: pytest.MonkeyPatch) -> 
     assert any(run_seed(seed, 3).rule for seed in range(20))
 
 
+@pytest.mark.slow
 def test_a_vote_that_never_comes_under_steady_load_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     config = SimulationConfig(steps=100)
     reports = (run_seed(seed, config=config) for seed in range(40))

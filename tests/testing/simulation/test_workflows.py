@@ -28,6 +28,7 @@ def test_seeds_have_every_effect():
         assert any(report_of(seed).coverage.get(effect) for seed in range(4, 200, 5)), effect
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_run():
     first, second = report_of(4), run_workflows(4, traced=True)
     assert not first.problem

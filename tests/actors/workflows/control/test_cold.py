@@ -118,6 +118,7 @@ async def test_only_the_run_itself_activates_an_actor_without_hooks(cls, expecte
             await run.status()
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_the_caches_of_actors_do_not_grow_with_the_runs_that_wait(activations):
     async with busy_node() as node:

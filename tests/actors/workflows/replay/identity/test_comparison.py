@@ -107,6 +107,7 @@ class Client:
         return await self.world.count()
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(["id", "seconds", "choice", "host", "client"]),
     st.lists(st.sampled_from(["step", "step", "gather", "sleep", "sleep"]), min_size=2, max_size=12),
@@ -181,6 +182,7 @@ async def test_data_that_shift_between_saved_steps_prove_no_other_order(node, at
     assert await run.result("1d") == [0, 1, 2]
 
 
+@pytest.mark.slow
 @given(st.permutations(range(4)), st.integers(0, 3), st.sampled_from(sorted(WAYS)), st.booleans())
 def test_a_loop_in_another_order_repeats_and_loses_no_effect(order, hours, way, is_deployed):
     async def scene():
