@@ -24,7 +24,11 @@ class LoggedChannel(Channel):
 
 class LoggedServer(Server):
     def close(self) -> None:
-        return super().close()
+        super().close()
+
+class ForwardingServer(Server):
+    def close(self) -> None:
+        return super().close()  # type: ignore[no-any-return]  # no type allows both this and `await`
 
 async def stop(channel: Channel, server: Server) -> None:
     channel.close()
