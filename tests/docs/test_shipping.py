@@ -42,7 +42,7 @@ def test_the_wheel_serves_and_lacks_files_without_the_lines_for_its_back_end(rea
     if back_end == "setuptools":
         warning = "…reflection cannot describe Orders: myshop/proto/descriptors.binpb is missing…docs/grpc/ship.md…"
         reader.run("the slip", "orbit-lite run myshop.handlers:Orders --grpc-port 50052 2>&1 &", warning)
-        reader.run("the slip", "orbit-lite call localhost:50052 shop.v1.Orders/Place", "…\nhint: …docs/grpc/ship.md")
+        reader.run("the slip", "orbit-lite call localhost:50052 shop.v1.Orders/Place", "…\nhint: …docs/grpc/ship.md…")
 
 
 def test_pytest_and_mypy_find_the_package_with_the_settings_of_the_page(tmp_path):
