@@ -113,9 +113,9 @@ class Suite(NamedTuple):
 
 SUITES = {
     "short": Suite(f"{FULL} types releases", [NO_COMPAT], f"{IN_WORKERS} -m '{GATE} and not {QUICK}'"),
-    "exhaustive": Suite(
-        f"{FULL} types django-users fastapi-dev", [NO_COMPAT], f"{IN_WORKERS} -m 'not ({GATE} or {OWN})'"
-    ),
+    "exhaustive": Suite(f"{FULL} types django-users", [NO_COMPAT], f"{IN_WORKERS} -m 'not ({GATE} or {OWN})'"),
+    # Its own environment: uvicorn uses the compiled packages that come with fastapi-cli, in every test.
+    "fastapi_dev": Suite(f"{FULL} fastapi-dev", ["tests/docs/test_embedded_node.py"], "pytest"),
     "released": Suite(
         FULL, [f"tests/docs/test_pages.py::test_the_programs_of_a_release_still_run {COMPAT}"], f"{IN_WORKERS} -m ''"
     ),
