@@ -108,16 +108,16 @@ async def restart(cluster: Cluster, member: int, number: signal.Signals, away: f
 
 async def disturb(cluster: Cluster, day: str, leader: int) -> None:
     if day == FREEZE_LEADER:
-        cluster._children[leader].send_signal(signal.SIGSTOP)
+        cluster._children[leader].send_signal(signal.SIGSTOP)  # type: ignore[attr-defined, unused-ignore]
         await asyncio.sleep(AWAY + ATTEMPT)
-        cluster._children[leader].send_signal(signal.SIGCONT)
+        cluster._children[leader].send_signal(signal.SIGCONT)  # type: ignore[attr-defined, unused-ignore]
     elif day == ROLLING:
         for member in range(MEMBERS):
             await restart(cluster, member, signal.SIGTERM, away=0)
             await asyncio.sleep(CALM)
     else:
         member = (leader + 1) % MEMBERS if day == STOP_FOLLOWER else leader
-        await restart(cluster, member, signal.SIGKILL if day == KILL_LEADER else signal.SIGTERM, AWAY)
+        await restart(cluster, member, signal.SIGKILL if day == KILL_LEADER else signal.SIGTERM, AWAY)  # type: ignore[attr-defined, unused-ignore]
 
 
 class Writer:
