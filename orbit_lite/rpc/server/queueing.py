@@ -35,7 +35,7 @@ _TICK, _NOTABLE, _ALERT = 0.1, 0.25, 3.0
 #: The part of its timeout for which a call may wait, unless the program has set a limit. A larger part would let an
 #: overloaded server work on more calls that then expire.
 _PATIENCE = 0.25
-#: The part of its timeout after which a call has waited in line for too long, although it is not shed yet.
+#: The part of its timeout for which the first call of a connection may wait in line.
 _TOO_LONG = 0.9
 
 
