@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-import tracemalloc
 from collections.abc import Iterable
 from contextlib import suppress
 
@@ -289,11 +287,11 @@ def test_a_block_that_repeats_is_cached_among_blocks_that_do_not() -> None:
     assert reader.recall(writer.encode(REQUEST)) is not None
 
 
-@pytest.mark.skipif(sys.implementation.name != "cpython", reason="needs tracemalloc")
 @pytest.mark.parametrize(
     "field", [lambda n: ("x", f"{n:04000}"), lambda n: (f"{n:04000}", ""), lambda n: (f"x{n}", "")]
 )
 def test_all_caches_of_a_connection_stay_below_two_megabytes(field) -> None:
+    tracemalloc = pytest.importorskip("tracemalloc", reason="PyPy does not trace its memory")
     memory = HeaderMemory(LIMIT, MOST)
     writer, reader = HeaderEncoder(memory), HeaderDecoder(memory)
     tracemalloc.start()
