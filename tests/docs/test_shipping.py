@@ -1,5 +1,6 @@
 """The page "Ship your service" gives a working wheel with each back end, and a broken wheel without its lines."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -50,7 +51,7 @@ def test_pytest_and_mypy_find_the_package_with_the_settings_of_the_page(tmp_path
     blocks = _BLOCK.findall(PAGE.read_text(encoding="utf-8"))
     files = {name: code for _, name, code in blocks if name.endswith(".ini")}
     files |= {"noxfile.py": "", "src/myshop/__init__.py": "price: int = 'free'"}
-    files["tests/test_shop.py"] = "def test_import(): import myshop"
+    files["tests/test_shop.py"] = "count: int = 'none'\ndef test_import() -> None: import myshop"
     for name, code in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(code, encoding="utf-8")
@@ -59,4 +60,24 @@ def test_pytest_and_mypy_find_the_package_with_the_settings_of_the_page(tmp_path
         return subprocess.run([sys.executable, "-m", tool], cwd=tmp_path, capture_output=True, check=False).stdout
 
     assert b"1 passed" in output_of("pytest")
-    assert b"Incompatible types in assignment" in output_of("mypy")
+    assert output_of("mypy").count(b"Incompatible types in assignment") == 2
+
+
+def test_the_noxfile_of_the_notes_passes_with_the_changes_of_the_page(reader):
+    for tool in ("mypy", "nox", "ruff"):
+        pytest.importorskip(tool)
+    page = PAGE.read_text(encoding="utf-8")
+    noxfile = (ROOT / "docs/examples/notes/noxfile.py").read_text(encoding="utf-8")
+    for old, new in re.findall(r"^\| `([^`]+)` \| `([^`]+)` \|$", page, re.MULTILINE):
+        assert noxfile.count(old) == 1, old
+        noxfile = noxfile.replace(old, new)
+    reader.save("noxfile.py", re.sub(r".*demo\.py.*\n", "", noxfile))
+    for _, name, code in _BLOCK.findall(page):
+        if "." in name:
+            reader.save(name, code)
+    reader.save("src/myshop/__init__.py", "")
+    test = "from myshop.handlers import Orders\ndef test_routes() -> None: assert Orders().__mapping__()"
+    reader.save("tests/test_orders.py", test)
+    Path("bank.py").unlink()  # the reader has it for other pages
+    reader.run("the copy", "ruff check --fix && ruff format", None)
+    reader.run("the copy", "nox --no-venv --no-install -s lint types cpython", "…1 passed in …cpython: success…")

@@ -69,8 +69,10 @@ def run_tests_and_demo(session: nox.Session) -> None:
 
 def build_and_call_wheel(session: nox.Session) -> None:
     session.install("uv")
-    session.run("uv", "build", "--clear")  # it builds the wheel from the sdist, and so tests both
-    [built] = Path("dist").resolve().glob("*.whl")
+    dist = Path(session.create_tmp(), "dist").resolve()
+    # uv builds the wheel from the sdist, and so tests both.
+    session.run("uv", "build", "--clear", "--out-dir", dist)
+    [built] = dist.glob("*.whl")
     # In this folder, Python would find the modules that the wheel lacks.
     with tempfile.TemporaryDirectory() as folder, session.chdir(folder):
         session.run("uv", "venv", "--python", Path(session.bin, "python"), "venv")
