@@ -54,7 +54,9 @@ class QueueWatch:
         #: Is short while patient calls overload the server, so that other clients' calls need not wait behind them.
         self.turn = Turn()
         self._line = Line()
-        self._outlasted = 0.0  # the longest timeout that the present line has proved too long for
+        # The timeout for which the line has last proved too long, and when.
+        self._outlasted = 0.0
+        self._outlasted_at = -inf
         self._shedder = Shedder(inf if limit is None else limit)
         self._timer: asyncio.TimerHandle | None = None
         self._tick_at = inf
@@ -68,7 +70,7 @@ class QueueWatch:
         self.is_due = self._is_alert(now - arrived, now)
         if self._timer is None:
             self._arm(stream.loop, now)
-        patience = self._patience_of(stream, request, now - arrived)
+        patience = self._patience_of(stream, request, arrived, now)
         if is_critical(head.fields) or self._shedder.admit(arrived, now, patience):
             if self._shedder.spared_at == now:
                 self.turn.shorten(self._line)
@@ -79,17 +81,19 @@ class QueueWatch:
             log.warning(text, self._shedder.limit, self.shed, extra={"code": LoadShed.orb_code})
         return shed_reply(now - arrived)
 
-    def _patience_of(self, stream: Stream, request: RequestHead, waited: float) -> float:
+    def _patience_of(self, stream: Stream, request: RequestHead, arrived: float, now: float) -> float:
         """Return the seconds before which a call is not shed. Shedding loses no actor call: its caller retries."""
         if not isinstance(self._shedder.limit, DefaultValue) or is_actor_call(request.path):
             return 0.0
         if request.timeout is None:
             return inf
+        if arrived <= self._outlasted_at and request.timeout <= self._outlasted:
+            return _PATIENCE * request.timeout  # this shortens the line, in which all such calls would expire
         # Without the line, a new connection would wait to be accepted, which does not count. nginx dials for each call.
-        if stream.h2.id == 1 and stream.connection.inbox.is_in_line and request.timeout > self._outlasted:
-            if waited < _TOO_LONG * request.timeout:
+        if stream.h2.id == 1 and stream.connection.inbox.is_in_line:
+            if now - arrived < _TOO_LONG * request.timeout:
                 return request.timeout
-            self._outlasted = request.timeout  # unless such calls are shed sooner, all of them expire in line
+            self._outlasted, self._outlasted_at = request.timeout, now
         return _PATIENCE * request.timeout
 
     def _is_alert(self, waited: float, now: float) -> bool:
@@ -110,7 +114,6 @@ class QueueWatch:
             self._timer, self._tick_at = None, inf
         if self._timer is None or now - self._shedder.spared_at > _ALERT * self._shedder.limit:
             self.turn.restore()
-            self._outlasted = 0.0
 
     def close(self) -> None:
         """Cancel the timer that measures the event loop's delay. The next call would set it again."""

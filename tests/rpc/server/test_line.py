@@ -417,3 +417,24 @@ async def test_a_lasting_overload_through_such_a_proxy_is_shed_before_its_calls_
         await asyncio.sleep(ROUND / 40)
     later = (await asyncio.gather(*calls))[len(calls) // 3 :]
     assert sum(later) > len(later) / 3
+
+
+async def test_the_shedding_of_a_batch_job_behind_such_a_proxy_ends_after_a_burst(shop):
+    await shop.start()
+    await shop.overload()
+    shop.end_load()
+    timeout = 3 * ROUND
+    answered = []
+
+    async def call_for_ever():
+        while True:
+            answered.append(await call_through_proxy(shop, timeout))
+
+    shop.load = [asyncio.create_task(call_for_ever()) for _ in range(60)]
+    await until(lambda: len(answered) >= 60)
+    await asyncio.gather(*[call_through_proxy(shop, timeout) for _ in range(100)])
+    await asyncio.sleep(2 * ROUND)
+    assert shop.server.queue.shed
+    answered.clear()
+    await until(lambda: len(answered) >= 120)
+    assert all(answered)
