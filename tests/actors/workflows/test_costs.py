@@ -193,8 +193,10 @@ async def test_a_step_that_calls_an_actor_is_freed_without_the_garbage_collector
         async def pick(self) -> None:
             await self.context.step("take", self.context.actor(Shelf, 1).take)
 
+    of_earlier_tests = {each for each in gc.get_objects() if type(each) is StepJobs}
+
     def count_steps():
-        return sum(type(each) is StepJobs for each in gc.get_objects())
+        return sum(type(each) is StepJobs and each not in of_earlier_tests for each in gc.get_objects())
 
     orbit_node.register(Shelf)
     orbit_node.register(Picker)
