@@ -9,9 +9,13 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
 from orbit_lite.storage import SqliteLogStore
+from tests import needs
 from tests.raft.test_consensus import Ledger
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses"),
+    needs.asyncio_loop,  # uvloop does not call socket.getaddrinfo
+]
 
 HOSTS = {"a.test": "127.0.0.2", "b.test": "127.0.0.3", "c.test": "127.0.0.4"}
 MOVED = {"a.test": "127.0.0.3", "b.test": "127.0.0.4", "c.test": "127.0.0.2"}

@@ -19,7 +19,10 @@ from orbit_lite.security import ClusterCredentials, CredentialFiles
 from tests import needs
 from tests.idle_time import idle_time
 
-pytestmark = needs.fast_paths  # without them, no handler begins within its connection's turn
+pytestmark = [
+    needs.fast_paths,  # without them, no handler begins within its connection's turn
+    needs.asyncio_loop,  # uvloop's clock cannot be replaced
+]
 
 HOST = "127.0.0.1"
 WORK, LOOK, DOWNLOAD = "/shop.Stock/Work", "/shop.Stock/Look", "/shop.Stock/Download"
