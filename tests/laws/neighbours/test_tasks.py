@@ -4,8 +4,10 @@ Error trackers see the first through a task factory, and report it as a crash.
 """
 
 import asyncio
+import gc
 import socket
 import ssl
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, nullcontext
 
@@ -86,7 +88,10 @@ async def test_a_server_that_ends_a_two_way_call_while_the_stub_sends(echo, refu
     call = await connect(echo, "channel")
     with pytest.raises(rpc.NotFound) if refuses else nullcontext():
         await call("stream_stream", requests(), None)
-    await is_closed.wait()
+    while not is_closed.is_set():
+        if sys.implementation.name == "pypy":
+            gc.collect()  # only that closes a generator that the sender has dropped
+        await asyncio.sleep(0.01)
 
 
 @pytest.mark.parametrize("serves", ["in_thread", "grpcio"])
