@@ -3,6 +3,7 @@
 import re
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,8 @@ PAGE = ROOT / "docs/grpc/ship.md"
 @pytest.fixture(autouse=True)
 def tools():
     for tool in ("build", "grpc_tools", "hatchling", "setuptools"):
-        pytest.importorskip(tool)
+        if find_spec(tool) is None:  # importing setuptools fails in a process that has looked for pip
+            pytest.skip(f"{tool} is not installed")
 
 
 @pytest.mark.parametrize("back_end", ["hatchling", "setuptools"])
