@@ -390,7 +390,8 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit,
 
 @pytest.mark.parametrize("places", ["raft"], indirect=True)
 @pytest.mark.parametrize(
-    ("commit", "lacking"), [("706738cf", "items"), ("578f5569", "DefaultLetter"), ("c72e1e74", ""), ("26cf040a", "")]
+    ("commit", "lacking"),
+    [("706738cf", "items"), ("578f5569", "DefaultLetter"), *((commit, "") for commit in RELEASES[10:])],
 )
 async def test_actors_that_keep_messages_upgrade_as_the_manual_says(commit, lacking, places, code_of, cluster):
     async def start(name, code, *, has_keepers=True):

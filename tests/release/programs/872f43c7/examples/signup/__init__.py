@@ -1,0 +1,1 @@
+"""A Django project whose view saves a user and a task in one transaction."""
