@@ -1,0 +1,95 @@
+"""The scenes of the scenario `overload`: which calls reach a server, and how."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+HOST = "127.0.0.1"
+WORK = "/bench.Busy/Work"
+WORK_LATER = "/bench.Busy/WorkLater"
+LOOK = "/bench.Busy/Look"
+EXPORT = "/bench.Busy/Export"
+HEALTH = "/grpc.health.v1.Health/Check"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scene:
+    """A load, which begins calls for `seconds` and then waits for their ends.
+
+    Attributes:
+        cost: the seconds for which a call's handler holds the event loop.
+        timeout: the timeout of a call. None: it has no deadline.
+        cancel_after: the seconds after which a caller cancels its call. None: never.
+        channels: the channels that share the calls.
+        arrivals: periods with calls at random times, each as its start, its end, and its calls a second.
+        callers: the callers that make one call after the other.
+        size: the bytes of a request.
+        path: the method of the calls. The handler of WORK_LATER awaits something before it holds the loop.
+        quiet_path: the method that the quiet client calls.
+        exports: the streams that compute beside the calls.
+        nginx: whether nginx keeps its connections to the server, or dials for each call. None: there is no proxy.
+        pause: the start and the end of a period in which the server's process is stopped.
+    """
+
+    seconds: float = 36
+    cost: float = 0.05
+    timeout: float | None
+    cancel_after: float | None = None
+    channels: int
+    arrivals: tuple[tuple[float, float, float], ...] = ()
+    callers: int = 0
+    size: int = 0
+    path: str = WORK
+    quiet_path: str = LOOK
+    exports: int = 0
+    nginx: Literal["keeps", "dials"] | None = None
+    pause: tuple[float, float] | None = None
+
+    def shortened(self) -> Scene:
+        """Return the same scene in a twentieth of the time, with a twentieth of the callers."""
+        return replace(
+            self,
+            seconds=self.seconds / 20,
+            arrivals=tuple((start / 20, end / 20, rate) for start, end, rate in self.arrivals),
+            callers=self.callers // 20,
+            pause=self.pause and (self.pause[0] / 20, self.pause[1] / 20),
+        )
+
+
+#: Each call waits for 10 s of its 30.
+_BATCH = Scene(seconds=30, timeout=30, channels=16, callers=200)
+#: The server needs 27 s for these calls, which have 30.
+_BURST = Scene(seconds=28, timeout=30, channels=16, arrivals=((0, 1, 540),))
+#: Twice as many calls as the server can answer.
+_LASTING = Scene(timeout=10, channels=100, arrivals=((0, 36, 40),))
+_HASTY = replace(_LASTING, timeout=2)
+_CANCELLING = Scene(cost=0.1, timeout=None, cancel_after=4, channels=60, callers=60)
+_STREAMS = Scene(cost=0.04, timeout=10, channels=40, exports=10, arrivals=((0, 36, 8), (3, 11, 24)))
+
+SCENES = {
+    "batch": _BATCH,
+    "batch, nginx keeps": replace(_BATCH, nginx="keeps"),
+    "batch, nginx dials": replace(_BATCH, nginx="dials"),
+    "batch of large requests": Scene(seconds=30, cost=0.1, timeout=60, channels=40, callers=120, size=500_000),
+    "burst": _BURST,
+    "burst, 1 channel": replace(_BURST, channels=1),
+    "burst, nginx keeps": replace(_BURST, channels=8, nginx="keeps"),
+    "burst beside streams": _STREAMS,
+    "burst beside streams, 1 channel": replace(_STREAMS, channels=1),
+    "spike, nginx keeps": Scene(seconds=26, timeout=30, channels=8, nginx="keeps", arrivals=((0, 26, 10), (1, 11, 30))),
+    "stopped process": Scene(seconds=26, cost=0.02, timeout=10, channels=40, pause=(3, 9), arrivals=((0, 26, 25),)),
+    "callers cancel, 1 on a channel": _CANCELLING,
+    "callers cancel, 3 on a channel": replace(_CANCELLING, channels=20),
+    "lasting, 2 s, 100 channels": _HASTY,
+    "lasting, 2 s, 4 channels": replace(_HASTY, channels=4),
+    "lasting, 2 s, nginx keeps": replace(_HASTY, channels=8, nginx="keeps"),
+    "lasting, 10 s, 100 channels": _LASTING,
+    "lasting, 10 s, 4 channels": replace(_LASTING, channels=4),
+    "lasting, 10 s, nginx keeps": replace(_LASTING, channels=8, nginx="keeps"),
+    "lasting, 10 s, nginx dials": replace(_LASTING, channels=8, nginx="dials"),
+    "lasting, 10 s, work after an await": replace(_LASTING, channels=40, path=WORK_LATER),
+    "lasting, 30 s, one method for all": replace(_LASTING, timeout=30, quiet_path=WORK),
+}
+#: The scenes of a quick run. Together they set every field of `Scene` but `size`, `path` and `quiet_path`.
+QUICK = ("burst beside streams", "spike, nginx keeps", "stopped process", "callers cancel, 3 on a channel")
