@@ -27,11 +27,12 @@ class PortWatcher(Protocol):
 class LastingService:
     """A base class of services whose methods a draining server still serves, on the connections that are open.
 
-    Attributes:
-        _port_watcher: None lets the service drain as any other.
+    Args:
+        port_watcher: None lets the service drain as any other.
     """
 
-    _port_watcher: PortWatcher | None = None
+    def __init__(self, port_watcher: PortWatcher | None) -> None:
+        self._port_watcher = port_watcher
 
     def __mapping__(self) -> Mapping[str, Any]:
         raise NotImplementedError
