@@ -134,6 +134,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         addresses: Callable[[], Mapping[NodeId, str]] = dict,
         erase: Callable[[], Awaitable[str]] | None = None,
         resume: Callable[[], Awaitable[bool]] | None = None,
+        _why_no_vote: Callable[[NodeId], str] = lambda _: "",
     ) -> None:
         self._consensus = consensus
         self._allow_remote = allow_remote
@@ -143,7 +144,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         self._addresses = addresses
         self._erase = erase
         self._resume = resume
-        self._why_no_vote: Callable[[NodeId], str] = lambda _: ""  # set by a node, which promotes learners itself
+        self._why_no_vote = _why_no_vote  # passed by a node, which promotes learners itself
 
     async def get_raft_status(self, get_raft_status_request: lite.GetRaftStatusRequest) -> lite.GetRaftStatusResponse:
         consensus = self._consensus
