@@ -417,7 +417,7 @@ async def test_a_request_that_fails_before_it_leaves_does_not_interrupt_what_is_
     leader = await lab.start()
     driver = leader._driver
     assert driver is not None
-    send, take_turn = driver.exchange.send, driver._take_turn
+    send, run_cycle = driver.exchange.send, driver._run_cycle
     inside, deepest = 0, 0
 
     def refuse(sent: Outgoing, answered: Callable[[Outgoing, Response | OrbitError], None]) -> None:
@@ -427,11 +427,11 @@ async def test_a_request_that_fails_before_it_leaves_does_not_interrupt_what_is_
         nonlocal inside, deepest
         inside += 1
         deepest = max(deepest, inside)
-        take_turn()
+        run_cycle()
         inside -= 1
 
     driver.exchange.send = refuse  # type: ignore[method-assign]
-    driver._take_turn = counted  # type: ignore[method-assign]
+    driver._run_cycle = counted  # type: ignore[method-assign]
     proposing = asyncio.create_task(leader.propose("data", b"x"))
     await asyncio.sleep(0.01)
     assert deepest == 1
