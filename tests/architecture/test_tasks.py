@@ -6,8 +6,8 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
 #: These choose themselves when a task starts, or run on loops with a task factory of ours.
-EXEMPT = ("background.py", "_runtime/old_forms.py", "_actors/workflows/", "testing/simulation/", "testing/_scenarios/")
-EXEMPT += ("_runtime/greenlets.py",)
+EXEMPT = ("background/_tasks.py", "_runtime/old_forms.py", "_actors/workflows/", "testing/simulation/")
+EXEMPT += ("testing/_scenarios/", "_runtime/greenlets.py")
 
 
 def test_no_other_module_asks_asyncio_for_a_task(nodes_of):

@@ -1,0 +1,9 @@
+"""Run tasks and threads in the background, and keep an event loop responsive beside threads that hold the GIL."""
+
+from orbit_lite._system import in_forked_child
+from orbit_lite.background._gil import share_gil
+from orbit_lite.background._tasks import Tasks, report_failure, spawn
+from orbit_lite.background._tasks import create_task as create_task
+from orbit_lite.background._threads import start_thread
+
+__all__ = ["Tasks", "in_forked_child", "report_failure", "share_gil", "spawn", "start_thread"]
