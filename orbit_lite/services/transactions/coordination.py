@@ -231,7 +231,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 # `begin` has caught up with the log, which may have brought the commit.
                 if await ids.committed(self._transactions) or (await run.nest(ids.own, None)).is_committed:
                     raise ClusterError(f"transaction {quote(name)} has committed meanwhile", retryable=True)
-                run._aliases = [ids.own]
+                run._add_alias(ids.own)
             self._client(client.name).check(number)  # only now: the client may have left during the record lookup
         except BaseException:
             await run.abandon()
