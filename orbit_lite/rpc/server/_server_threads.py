@@ -78,10 +78,9 @@ class ServerThreads:
         has_thread = self.pool(call.method.path).submit(job)
         if job.loop is not call.stream.loop:  # a thread runs a loop of its own
             return
-        if limit is not None and not call._has_had_job:  # a later job may finish the first job's work, or clean up
-            call._has_had_job = not call._is_in_guard
-            if not has_thread:
-                job.timer = job.loop.call_later(limit, self._shed, job, call, limit)
+        # A later job may finish the first job's work, or clean up.
+        if limit is not None and call._claim_first_job() and not has_thread:
+            job.timer = job.loop.call_later(limit, self._shed, job, call, limit)
         if self._watch is None or self._watch.done() or self._watch.get_loop() is not job.loop:
             self._watch_loop()
 
