@@ -94,7 +94,7 @@ class Routes:
         self._has_stranger = asyncio.Event()
         self.membership = MembershipTokens(self._node_id, directory.members)
         self.membership.on_stranger = self._has_stranger.set
-        pool._metadata_for = self.membership.metadata_for
+        pool._take_metadata_from(self.membership.metadata_for)
 
     def start(self) -> None:
         """Start the background tasks that track the members, their shards' ports and their membership tokens."""
