@@ -160,8 +160,7 @@ async def open_stream(stack, url):
 
 async def test_waiting_calls_hold_up_neither_another_actor_nor_the_refusal_of_a_forwarded_call(serve, stack):
     away = Away(DrainingError)
-    service = OrbitConnectionService(NodeId("a"), away, max_concurrent=2)
-    service._backoff = FAILOVER
+    service = OrbitConnectionService(NodeId("a"), away, max_concurrent=2, _backoff=FAILOVER)
     stream = await open_stream(stack, f"http://127.0.0.1:{(await serve(service)).port}")
     waiting = asyncio.gather(*(stream.invoke(request("away"), timeout=50) for _ in range(10)))
     await asyncio.ensure_future(stream.invoke(request("here"), timeout=20))
