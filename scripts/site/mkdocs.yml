@@ -202,6 +202,7 @@ nav:
       - Write tests: contributing/tests.md
       - Checks: contributing/checks.md
       - Architecture: contributing/architecture.md
+      - The durable part: contributing/durable.md
       - Simulators: contributing/simulation.md
       - Performance: contributing/performance.md
       - Release a version: contributing/releasing.md

@@ -7,7 +7,7 @@
     assignment    which connection of an endpoint takes the call, and when to dial another one
     dial          open a connection
     target        what all calls to one server share: headers, limits, interceptors
-    call, unary   send the request, and resend it if no server has processed it
+    call, unary   encode the request; `_calls.retriable` sends it, and resends it if no server has processed it
     retry         whether to retry a failed call, and when; the one loop in `_calls.attempts` carries that out
 
 `pool` does this for many endpoints. A `channel` has one connection at a time to one server. The pool reserves such
