@@ -188,9 +188,9 @@ async def test_nothing_is_sent_at_once_where_something_would_have_to_wait(pair: 
     joined.client.pause_writing()
     assert not ours.send_now(b"x")
     joined.client.resume_writing()
-    while ours.send_now(b"x"):  # until it is the others' turn
+    while ours.send_now(b"x"):  # until the burst is used up
         pass
-    assert ours.turns == 0
+    assert ours.burst_left == 0
     await ours.share()
     assert ours.send_now(b"x")
     theirs.reset(ErrorCode.CANCEL)

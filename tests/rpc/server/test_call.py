@@ -355,7 +355,7 @@ async def test_small_replies_of_one_task_stay_out_of_another_tasks_large_ones(se
     async def handler(stream: Any) -> None:
         async def send_large() -> None:
             for letter in "abc":
-                await stream.send_message(StringValue(letter * 2_000_000))  # more than a turn's share and the window
+                await stream.send_message(StringValue(letter * 2_000_000))  # more than a slice and the window
 
         large = asyncio.create_task(send_large())
         while not large.done():
