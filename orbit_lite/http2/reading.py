@@ -40,11 +40,11 @@ from orbit_lite.http2.windows import PROBE
 
 __all__ = ["FrameReader"]
 
-#: Most bytes and requests that one call of `receive` handles, so that other tasks get their turn. DATA frames of at
+#: Most bytes and requests that one call of `receive` handles, so that other tasks can run. DATA frames of at
 #: least _CHEAP bytes do not count, since they need little work.
-_TURN_BYTES = 64 * 1024
+_RECEIVE_BYTES = 64 * 1024
 _CHEAP = 4 * 1024
-_TURN_REQUESTS = 32
+_RECEIVE_REQUESTS = 32
 #: A read of at least this many bytes is parsed without a copy, since it probably has long DATA.
 _IN_PLACE = 32 * 1024
 #: Most gaps between stream ids that are remembered.
@@ -82,7 +82,7 @@ class FrameReader:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        #: Whether `receive` stopped early so that other tasks get their turn. Call it again with b"".
+        #: Whether `receive` stopped early so that other tasks can run. Call it again with b"".
         self.has_more = False
         self._events = _NONE  # what the current call of `receive` or `handle_timer` returns
         self._requests = _NO_REQUESTS  # requests in `_events` that still take DATA from the same read
@@ -158,10 +158,10 @@ class FrameReader:
 
     # ---------------------------------------------------------------- receiving
 
-    def receive(self, data: bytes | memoryview, now: float, _most_requests: int = _TURN_REQUESTS) -> list[Event]:
+    def receive(self, data: bytes | memoryview, now: float, _most_requests: int = _RECEIVE_REQUESTS) -> list[Event]:
         """Parse received bytes, and return the resulting events. The reader keeps no reference to `data`.
 
-        It may stop early, so that other tasks get their turn. Then `has_more` is True, and the caller must call this
+        It may stop early, so that other tasks can run. Then `has_more` is True, and the caller must call this
         method again with `b""`.
         """
         h2 = self.connection
@@ -261,7 +261,7 @@ class FrameReader:
         After a limited amount of work, this stops early and sets `has_more`.
         """
         h2, size, pattern = self.connection, len(data), self._pattern
-        last_turn, requests = at + _TURN_BYTES, 0
+        stop_at, requests = at + _RECEIVE_BYTES, 0
         if (
             pattern is not None
             and pattern.recall is self._decoder.recall
@@ -284,7 +284,7 @@ class FrameReader:
             stream_id &= LAST_STREAM_ID
             if end - begin >= _CHEAP and kind == DATA and self._is_plain(stream_id, flags, end - begin):
                 at = self._read_long_data(data, begin, end - begin, flags, stream_id)
-                last_turn += at - begin
+                stop_at += at - begin
                 continue
             if end > size:
                 break
@@ -294,7 +294,7 @@ class FrameReader:
             try:
                 if kind == DATA and h2.is_ready:
                     if end - begin >= _CHEAP:
-                        last_turn += end - begin
+                        stop_at += end - begin
                     self._read_data(streams.get(stream_id) or h2.find(stream_id), stream_id, flags, data, begin, end)
                 elif kind == HEADERS and h2.is_ready:
                     if requests >= most_requests:  # checked here, so that the earlier requests get their DATA
@@ -321,7 +321,7 @@ class FrameReader:
                 self._fault(stream_id, fault)
             except Malformed as error:
                 self._fault(stream_id, StreamFault(ErrorCode.PROTOCOL_ERROR, str(error)))
-            if at >= last_turn and size - at >= 9:
+            if at >= stop_at and size - at >= 9:
                 self.has_more = True
                 break
         return at

@@ -47,7 +47,7 @@ DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDO
 
 
 def everything(reader: FrameReader, data: bytes, now: float = 0.0) -> list[Event]:
-    """Return all events of the bytes, over any number of turns."""
+    """Return all events of the bytes, over any number of steps."""
     events = reader.receive(data, now)
     while reader.has_more:
         events = events + reader.receive(b"", now)
@@ -517,7 +517,7 @@ def test_single_bytes_give_the_same_events_as_the_whole(is_client: bool) -> None
     assert told(events) == told(everything(fresh(client=is_client), data))
 
 
-def test_others_get_their_turn_between_many_requests(wire: Callable[..., Wire]) -> None:
+def test_others_can_run_between_many_requests(wire: Callable[..., Wire]) -> None:
     server = wire()
     many = b"".join(server.headers(stream_id, end=True) for stream_id in range(1, 201, 2))
     assert len(server.reader.receive(many, 0.0)) == 32
@@ -547,7 +547,7 @@ def test_data_after_a_large_piece_of_a_request_stays_in_order(server: Wire) -> N
     assert [isinstance(event, RequestReceived) for event in events] == [True, False, False]
 
 
-def test_a_turn_ends_before_a_request_and_not_before_its_data(server: Wire) -> None:
+def test_a_step_ends_before_a_request_and_not_before_its_data(server: Wire) -> None:
     heads = [server.headers(stream_id) for stream_id in range(1, 65, 2)]
     messages = [server.data(stream_id, b"x", end=True) for stream_id in range(1, 65, 2)]
     events = server.reader.receive(b"".join([*heads, *messages, server.headers(65)]), 0.0)
@@ -555,22 +555,22 @@ def test_a_turn_ends_before_a_request_and_not_before_its_data(server: Wire) -> N
     assert server.reader.has_more
 
 
-def test_others_get_their_turn_between_much_data(server: Wire) -> None:
+def test_others_can_run_between_much_data(server: Wire) -> None:
     server.give(server.headers(201))
     sent = [bytes([number % 256]) * 1000 for number in range(200)]
-    content, turns = b"", 0
+    content, steps = b"", 0
     data = b"".join(server.data(201, piece) for piece in sent) + server.data(201, b"!")[:5]
     while data or server.reader.has_more:
         events = server.reader.receive(data, 0.0)
         now = b"".join(event.data for event in events if isinstance(event, DataReceived))
         assert len(now) <= 66_000
-        content, turns, data = content + now, turns + 1, b""
-    server.give(server.data(201, b"!")[5:])  # a frame that lies across turns and reads
+        content, steps, data = content + now, steps + 1, b""
+    server.give(server.data(201, b"!")[5:])  # a frame that lies across steps and reads
     last = server.events[-1]
     assert isinstance(last, DataReceived)
     assert last.data == b"!"
     assert content == b"".join(sent)
-    assert turns == 4
+    assert steps == 4
 
 
 def test_large_frames_need_little_work_and_are_read_at_once(server: Wire) -> None:
@@ -755,7 +755,7 @@ def test_a_frame_has_one_deadline_from_its_first_byte(server: Wire) -> None:
     assert failed(server.reader, 180.0) is ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_frames_that_wait_for_their_turn_are_not_late(server: Wire) -> None:
+def test_frames_that_are_postponed_are_not_late(server: Wire) -> None:
     server.reader.receive(b"".join(server.headers(n, end=True) for n in range(1, 201, 2)), 0.0)
     assert server.reader.has_more
     assert server.reader.next_timer() is None

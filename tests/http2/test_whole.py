@@ -291,7 +291,7 @@ def test_a_run_of_requests_ends_at_the_limit_of_concurrent_streams() -> None:
     assert fast == plain
 
 
-def test_a_long_run_of_requests_leaves_other_connections_their_turn() -> None:
+def test_a_long_run_of_requests_lets_other_connections_run() -> None:
     peer = Peer(client=False, streams=0)
     for data in (b"".join(said([((), b"abc", True, False)] * 100, to_client=False)), b""):
         events = peer.reader.receive(data, 0.0)
