@@ -6,8 +6,8 @@ reply that its client has no room for. A client's own requests do not count: its
 While the budget fills, peers are slowed down: connections offer smaller windows, and a server starts no handler for a
 client that is behind with its unary replies. A stream is ended (evicted) only when the budget is exceeded.
 
-Large messages that keep moving are treated differently. A server lets calls with large replies take turns. The bytes
-that turns cannot limit are *excused*: they may exceed the budget until their connection stalls.
+Large messages that keep moving are treated differently. A server queues calls with large replies. The bytes
+that this queue cannot limit are *excused*: they may exceed the budget until their connection stalls.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from orbit_lite.rpc.link.waiting import PACE, Watchers
 
 #: Bytes of the task and the objects of a served call that waits.
 CALL_BYTES = 8 * 1024
-#: Most calls of a server that wait for their turn.
+#: Most calls of a server that wait to start.
 MAX_QUEUED = 4096
 #: Seconds between two checks for stalled connections.
 PATIENCE = 2.0
@@ -73,11 +73,11 @@ class Load:
         "largest",
         "limit",
         "queued",
+        "queues_from",
         "reserve",
         "size",
         "stalled",
         "tight",
-        "turns_from",
     )
 
     def __init__(
@@ -97,9 +97,9 @@ class Load:
         self.backlogs: dict[Backlog, None] = {}
         #: The backlogs whose large messages made no progress between the last two checks.
         self.stalled: set[Backlog] = set()
-        #: The size above which calls take turns. It rises with each check, since the streams ahead may never end.
-        self.turns_from = self.tight
-        #: Number of calls that wait for their turn.
+        #: The size above which calls are queued. It rises with each check, since the streams ahead may never end.
+        self.queues_from = self.tight
+        #: Number of calls that wait to start.
         self.queued = 0
         self._is_watching = False
         self._setting = setting
@@ -149,13 +149,13 @@ class Load:
         """
         if self.size > self.tight:
             self.stalled = {backlog for backlog, before in moved.items() if backlog.moved - before < PACE * PATIENCE}
-            self.turns_from = min(self.turns_from + self.limit // 8, self.limit * 7 // 8)
+            self.queues_from = min(self.queues_from + self.limit // 8, self.limit * 7 // 8)
             self.enforce()
             self._watch()
         else:
-            self.stalled, self.turns_from, self._is_watching = set(), self.tight, False
+            self.stalled, self.queues_from, self._is_watching = set(), self.tight, False
         for backlog in self.backlogs:
-            backlog.give_turn()
+            backlog.start_next()
 
     def admit(self, backlog: Backlog, stream: Holder) -> None:
         """Enforce the memory limit after a new reply of `stream` was added to the memory in use.
@@ -198,7 +198,7 @@ class Backlog(Watchers):
     __slots__ = (
         "_max_unsent",
         "_next",
-        "_turns",
+        "_queued",
         "_unsent",
         "held",
         "is_full",
@@ -225,7 +225,7 @@ class Backlog(Watchers):
         self.requests: dict[Holder, int] = _EMPTY
         #: The connection's progress: bytes received, plus the bytes of waiting messages that the peer has read.
         self.moved = 0
-        self._turns: dict[asyncio.Future[None], str | None] = _EMPTY
+        self._queued: dict[asyncio.Future[None], str | None] = _EMPTY
         #: Time of the event loop up to which the peer has kept reading, see `took`.
         self.taken_at = 0.0
         self._max_unsent = max_unsent
@@ -287,37 +287,39 @@ class Backlog(Watchers):
         empty if memory is not short. It is also empty if the connection has stalled, because the replies might then
         never end, and the new calls would wait forever.
         """
-        if self.load.size <= self.load.turns_from or self in self.load.stalled:
+        if self.load.size <= self.load.queues_from or self in self.load.stalled:
             return set()
         return {reply.method for reply in self.replies.values()}
 
-    async def wait_for_turn(self, method: str | None) -> None:
+    async def wait_to_start(self, method: str | None) -> None:
         """Wait until a new call of the gRPC method with the path `method` may start on this connection.
 
         While memory is short, a call must wait as long as its method is sending a large reply. See `busy_methods`.
         """
-        turn = asyncio.get_running_loop().create_future()
-        self._turns = self._turns or {}
-        self._turns[turn] = method
+        waiter = asyncio.get_running_loop().create_future()
+        self._queued = self._queued or {}
+        self._queued[waiter] = method
         self.load.queued += 1
         try:
-            await turn
+            await waiter
         finally:
             self.load.queued -= 1
-            del self._turns[turn]
-            if not turn.cancelled():  # else it had no turn to pass on
-                turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
+            del self._queued[waiter]
+            if not waiter.cancelled():  # else it was not woken, and wakes no other call
+                waiter.get_loop().call_soon(self.start_next)  # after this call's handler has begun
 
-    def give_turn(self) -> None:
-        """Wake one of the new calls that wait in `wait_for_turn` because memory is short.
+    def start_next(self) -> None:
+        """Wake one of the new calls that wait in `wait_to_start` because memory is short.
 
         This picks the oldest call whose gRPC method is no longer among the `busy_methods`. The woken call schedules
-        `give_turn` again, so the other calls follow one by one.
+        `start_next` again, so the other calls follow one by one.
         """
         busy = self.busy_methods()
-        turn = next((turn for turn, method in self._turns.items() if method not in busy and not turn.cancelled()), None)
-        if turn is not None and not turn.done():
-            turn.set_result(None)
+        waiter = next(
+            (waiter for waiter, method in self._queued.items() if method not in busy and not waiter.cancelled()), None
+        )
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
 
     def begin_request(self, stream: Holder, size: int) -> None:
         """Record that a stream has received part of a large request, and waits for the rest.
@@ -344,8 +346,8 @@ class Backlog(Watchers):
         gives the stream a chance to begin its next reply before they start.
         """
         self.replies.pop(stream, None)
-        if self._turns:
-            asyncio.get_running_loop().call_soon(self.give_turn)
+        if self._queued:
+            asyncio.get_running_loop().call_soon(self.start_next)
 
     def count_reply(self, size: int, *, is_unary: bool) -> None:
         """Add `size` to the bytes of unsent replies, and update `is_full`. A negative size subtracts."""

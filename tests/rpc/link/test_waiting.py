@@ -188,10 +188,10 @@ async def test_more_places_may_become_free_than_calls_wait() -> None:
 async def test_a_backlog_logs_no_error_when_its_last_waiters_have_gone(caplog) -> None:
     backlog = Backlog(Load(1000), max_unsent=10)
     backlog.count_reply(10, is_unary=True)
-    waiting = asyncio.gather(backlog.wait(), backlog.wait_for_turn("/s/M"))
+    waiting = asyncio.gather(backlog.wait(), backlog.wait_to_start("/s/M"))
     await settle()
     backlog.count_reply(-10, is_unary=True)
-    backlog.give_turn()
+    backlog.start_next()
     await waiting
     await settle()
     assert not caplog.records
