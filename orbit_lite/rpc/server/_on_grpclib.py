@@ -18,13 +18,13 @@ from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.rpc.server._guards import run_guards
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.failures import status_of
-from orbit_lite.rpc.tls import Caller
+from orbit_lite.rpc.tls import CallerIdentity
 from orbit_lite.rpc.wire.metadata import Metadata
 
 __all__ = ["for_both_servers"]
 
 _Guard = Callable[[CallContext], object]
-_Recognise = Callable[[Mapping[str, Any] | None], Caller | None]
+_Recognise = Callable[[Mapping[str, Any] | None], CallerIdentity | None]
 
 
 def for_both_servers(handlers: Mapping[str, Handler], guard: _Guard, recognise: _Recognise) -> dict[str, Handler]:
