@@ -1,6 +1,5 @@
 """The page "Ship your service" gives a working wheel with each back end, and a broken wheel without its lines."""
 
-import re
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -65,15 +64,10 @@ def test_pytest_and_mypy_find_the_package_with_the_settings_of_the_page(tmp_path
     assert output_of("mypy").count(b"Incompatible types in assignment") == 2
 
 
-def test_the_noxfile_of_the_notes_passes_with_the_changes_of_the_page(reader):
+def test_the_noxfile_of_the_page_passes(reader):
     for tool in ("mypy", "nox", "ruff"):
         pytest.importorskip(tool)
     page = PAGE.read_text(encoding="utf-8")
-    noxfile = (ROOT / "docs/examples/notes/noxfile.py").read_text(encoding="utf-8")
-    for old, new in re.findall(r"^\| `([^`]+)` \| `([^`]+)` \|$", page, re.MULTILINE):
-        assert noxfile.count(old) == 1, old
-        noxfile = noxfile.replace(old, new)
-    reader.save("noxfile.py", re.sub(r".*demo\.py.*\n", "", noxfile))
     for _, name, code in _BLOCK.findall(page):
         if "." in name:
             reader.save(name, code)
@@ -82,4 +76,4 @@ def test_the_noxfile_of_the_notes_passes_with_the_changes_of_the_page(reader):
     reader.save("tests/test_orders.py", test)
     Path("bank.py").unlink()  # the reader has it for other pages
     reader.run("the copy", "ruff check --fix && ruff format", None)
-    reader.run("the copy", "nox --no-venv --no-install -s lint types cpython", "…1 passed in …cpython: success…")
+    reader.run("the copy", "nox --no-venv --no-install", "…1 passed in …lint: success…tests: success…")
