@@ -78,6 +78,14 @@ def test_an_open_run_of_a_release_keeps_its_default_and_warns_only_if_an_upgrade
         assert_warned(outcome)
 
 
+@pytest.mark.parametrize("commit", RELEASES[12:])
+def test_an_open_run_of_a_release_with_stamps_gets_the_upgrade(commit, code_of, tmp_path):
+    prepare(tmp_path, code_of(commit))
+    run(tmp_path, "begin", code=code_of(commit))
+
+    assert run(tmp_path, "check and finish", upgrades=2) == {"amounts": UPGRADED, "findings": [], "logged": []}
+
+
 def test_a_run_of_this_version_gets_the_upgrade_and_release_0_11_0_finishes_it_after_going_back(code_of, tmp_path):
     old = code_of(WITHOUT_STAMPS[-1])
     prepare(tmp_path, old)
