@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import shlex
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -404,3 +405,38 @@ def test_check_passes_a_module_that_only_lacks_the_comments_for_ruff(generate):
     module.write_bytes(b"".join(line for line in lines if not line.startswith((b"# ruff:", b"# fmt:"))))
     assert generate("--check", money=None).status == 0
     assert generate(money=None).out.split() == [str(module)]
+
+
+@pytest.mark.parametrize(
+    "history",
+    [
+        pytest.param(["users", "billing"], id="a file has changed"),
+        pytest.param(["billing", "users"], id="another order", marks=pytest.mark.slow),
+        pytest.param(["billing users"], id="one command", marks=pytest.mark.slow),
+    ],
+)
+@pytest.mark.parametrize("script", [["users", "billing"], ["users billing"]], ids=["two commands", "one command"])
+def test_the_same_commands_give_the_same_bytes_whatever_the_folder_held(generate, protos, script, history):
+    def run(commands):
+        for names in commands:
+            assert generate(**dict.fromkeys(names.split())).status == 0
+        return protoc.read_tree(Path("out"))
+
+    def write(name, text):
+        (protos / f"{name}.proto").write_text(f'syntax = "proto3"; {text}', encoding="utf-8")
+
+    write("billing", BILLING)
+    write("users", "package users; message User {}")
+    run(history)
+    if history == ["users", "billing"]:
+        write("users", "package users; message User { string name = 1; }")
+    updated = run(script)
+    shutil.rmtree("out")
+    assert updated == run(script)
+    assert described() == {"users", "billing", "money"}
+
+
+def test_check_passes_descriptors_in_another_order(generate):
+    generate(users="package users; message User {}", money=None)
+    assert generate("--check", money=None, users=None).status == 0
+    assert generate("--check", money=None).status == 0
