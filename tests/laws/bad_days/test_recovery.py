@@ -344,6 +344,20 @@ async def test_one_frozen_server_behind_a_proxy_is_left_in_time(connect, client)
     assert await errors_of(partial(stock.call, READ), 200, 0.05) == []
 
 
+@pytest.mark.parametrize("client", ["pool_channel", slow("pool_call"), slow("balanced")])
+async def test_calls_survive_a_proxy_that_fails_over_from_a_frozen_server(connect, client):
+    stock = await connect(client, rpc.TransportConfig(retry_attempts=8, attempt_timeout=2, request_timeout=20))
+    fails_over_at = time.monotonic() + 10
+
+    class Proxy(nullcontext):
+        async def __aenter__(self):
+            if time.monotonic() < fails_over_at:
+                await asyncio.Event().wait()
+
+    stock.workers = Proxy()
+    assert await errors_of(partial(stock.call, READ), 40, 0.25) == []
+
+
 @pytest.mark.parametrize("end", ["quick calls", "time"])
 @pytest.mark.parametrize("client", ["pool_channel", slow("pool_call"), slow("balanced")])
 async def test_attempt_timeout_applies_again_after_its_pause(connect, client, end):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from dataclasses import replace
+from math import inf
 
 import pytest
 from hypothesis import given
@@ -231,6 +232,18 @@ def test_an_attempt_has_a_limit_only_if_there_is_time_for_a_retry(remaining: flo
     policy = RetryPolicy(TransportConfig(attempt_timeout=1.0, retry_backoff_initial=0.1), RetryConfig())
     budget = RetryBudget(policy.config)
     assert policy.attempt_limit(failures=0, remaining=remaining, idempotent=True, budget=budget) == limit
+
+
+@pytest.mark.parametrize(
+    ("retries", "remaining", "limit"), [(3, 21.0, 10.0), (3, 4.0, 2.0), (3, 3.0, None), (3, inf, None), (0, 21.0, None)]
+)
+def test_in_a_pause_an_attempt_shares_the_time_with_its_retry(
+    retries: int, remaining: float, limit: float | None
+) -> None:
+    config = TransportConfig(attempt_timeout=2.0, retry_backoff_initial=1.0, retry_attempts=retries)
+    policy = RetryPolicy(config, RetryConfig())
+    call = Retries(policy, None, RetryBudget(policy.config), idempotent=True)
+    assert call.attempt_limit(remaining, is_paused=True) == limit
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,8 @@ the latest latency instead would not end the overload of calls that have many re
 
 Behind a proxy, a retry may meet the frozen server again. But other retries are then quick, and each of them shows that
 the limit helps. So a quick retry ends the pause.
+
+During the pause, an attempt gets half of its call's remaining time: see `Retries.attempt_limit`.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ class LimitPause:
         self._forgets_at = -inf
 
     def is_on(self, now: float) -> bool:
-        """Return whether an attempt that begins now has no limit of its own."""
+        """Return whether `attempt_timeout` pauses for an attempt that begins now."""
         return self.score >= _PAUSING and now < self._forgets_at
 
     def retry_was_slow(self, now: float, limit: float) -> None:
