@@ -13,6 +13,8 @@ HELP: Mapping[str, str] = {
     "rpc_server_request_size_bytes": "Size of the messages that this node got, before compression.",
     "rpc_server_response_size_bytes": "Size of the messages that this node sent as answers, before compression.",
     "orbit_actor_call_duration_seconds": "Duration of the calls to the actors on this node, by type and method.",
+    "orbit_server_connections": "Open connections that the server has accepted; in `orbit-lite run`, on both ports.",
+    "orbit_server_running_calls": "Calls whose handler has not ended, including open streams.",
     "orbit_server_shed_total": "Calls that were refused after waiting for `max_queue_time` or `max_thread_wait`.",
     "orbit_server_busy_threads": "Threads that run a handler with `in_thread`. Only in `orbit-lite run`.",
     "orbit_server_calls_waiting_for_thread": "Calls that wait for a thread. Only in `orbit-lite run`.",

@@ -94,6 +94,8 @@ async def test_a_call_is_shed_after_max_thread_wait_unless_it_is_critical(cell):
     if served.way in ("run", "workers"):
         await served.until(lambda: metric(served, "orbit_server_calls_waiting_for_thread") == 1)
         assert metric(served, "orbit_server_busy_threads") == 1
+        await served.until(lambda: metric(served, "orbit_server_running_calls") == 2)
+        assert metric(served, "orbit_server_connections") >= 2  # of the calls, and of this request
         assert metric(served, "orbit_server_shed_total") >= 1
     (served.folder / name).touch()
     assert (await first).status == (await critical).status == "OK"
