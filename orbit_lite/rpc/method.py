@@ -121,3 +121,8 @@ _lazy.offer(__name__)
 def is_health(path: str) -> bool:
     """Return whether a method belongs to gRPC's health service."""
     return path.startswith("/grpc.health.v1.Health/")
+
+
+def is_of_node(path: str) -> bool:
+    """Return whether a method belongs to the services of a node, or of a member of Raft."""
+    return path.startswith(("/orbit.consensus.", "/orbit.lite.", "/orbit.shared.", "/orbit.transactions."))

@@ -273,7 +273,7 @@ class Lifecycle:
                 refusal = InvocationFailed.of(call.method, self._type.name, error.reason)
                 refusal.executed = Executed.NO
             else:
-                refusal = type(error)(error.message, executed=Executed.NO, retryable=error.retryable)
+                refusal = type(error)(error.message, _executed=Executed.NO, retryable=error.retryable)
                 if isinstance(error, UniqueViolation):
                     refusal.metadata = error.particulars
                     refusal.complete()

@@ -252,6 +252,7 @@ def rpc_error(
     pairs = metadata if isinstance(metadata, Metadata) else Metadata(metadata)
     by_status = kind = _CLASSES[status]
     code = None
+    stated = executed
     if pairs:
         if executed is None:
             executed = _EXECUTED.get(str(pairs.get(EXECUTED_METADATA)))
@@ -271,12 +272,14 @@ def rpc_error(
         code=status,
         details=details,
         metadata=pairs.items(),
-        executed=executed,
+        executed=stated,
         retryable=retryable,
         peer=peer,
         method=method,
         attempt=attempt,
     )
+    if executed is not None:
+        error.executed = executed
     if kind is not by_status:
         error.complete()
     if OUTAGE_METADATA in pairs:
