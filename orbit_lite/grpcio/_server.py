@@ -30,6 +30,7 @@ from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
 from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared_loop
 from orbit_lite.http2.http2_config import DefaultLimit
 from orbit_lite.rpc.client.handover import PATIENCE
+from orbit_lite.rpc.endpoint import _shown
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server._driven import DrivenServer, DrivenServerCall
@@ -134,7 +135,8 @@ class BaseServer:
         except (OSError, ValueError, OverflowError) as error:
             for one in bound:
                 one.close()
-            problem = f"Failed to bind to address {address}: {error}"
+            shown = address if isinstance(error, OSError) else _shown(text_of(address))
+            problem = f"Failed to bind to address {shown}: {error}"
             if not isinstance(error, OSError):
                 raise RuntimeError(problem) from error
             failure = _BindError(problem)

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from orbit_lite._system import IS_PYODIDE
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.endpoint import Endpoint, _shown
 
 WEB_VARIABLE = "ORBIT_GRPC_WEB"
 
@@ -24,7 +24,12 @@ def with_web(endpoints: list[Endpoint], variable: str, *, tls: bool) -> list[End
     Raises:
         ValueError: the variable is malformed, or the channel would lose its TLS.
     """
-    listed = _parse(variable)
+    try:
+        listed = _parse(variable)
+    except ValueError:
+        if "@" not in variable:
+            raise
+        raise ValueError(f"{WEB_VARIABLE}: {_shown(variable)!r} is malformed, or has a user name") from None
     chosen = [_choose(endpoint, listed) for endpoint in endpoints]
     for endpoint in chosen:
         if tls and not endpoint.tls:
