@@ -69,6 +69,7 @@ class Budgets:
     __slots__ = (
         "_began",
         "_config",
+        "_credited",
         "_faults",
         "_last_ping",
         "_resets",
@@ -102,12 +103,18 @@ class Budgets:
         self.finished = 0
         #: DATA frames that were sent and not credited yet. Each earns the peer WINDOW_UPDATEs and a PING (gRFC A8).
         self.frames_sent = 0
+        self._credited = 0  # the other DATA frames that were sent
         #: While `received` is not above this, there is no need to call `waste`.
         self.harmless = _HARMLESS
         #: Bytes of DATA that the peer was still allowed to send on streams when they were reset.
         self.in_flight = 0
         self.received = 0
         self.useful = 0
+
+    @property
+    def all_frames_sent(self) -> int:
+        """The number of DATA frames that this side has sent."""
+        return self._credited + self.frames_sent
 
     def _refill(self) -> None:
         """Allow the peer more resets and control frames, in return for the useful work done since the last refill.
@@ -116,6 +123,7 @@ class Budgets:
         """
         finished, self.finished = self.finished, 0
         frames, self.frames_sent = self.frames_sent, 0
+        self._credited += frames
         if finished:
             self._resets.give(_RESETS_PER_STREAM * finished)
             if self._faults is not None:
