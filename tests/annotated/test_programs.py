@@ -13,7 +13,7 @@ from orbit_lite._generator import protoc
 pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 PROGRAMS = Path(__file__).with_name("programs")
-NAMES = ["habits.py", "specification.py"]
+NAMES = ["habits.py", "moved.py", "specification.py"]
 
 
 @pytest.fixture(scope="module")
