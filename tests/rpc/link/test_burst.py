@@ -1,0 +1,77 @@
+"""A stream that never has to wait yields by time. The clock here advances only by the work that a test pretends."""
+
+import asyncio
+from itertools import groupby
+
+import pytest
+
+from orbit_lite.rpc.link import _burst
+from tests.rpc.link.test_stream import opened
+
+
+class Work:
+    """Records who has worked on the loop, in order."""
+
+    def __init__(self):
+        self.now = 0.0
+        self.order = []
+
+    def do(self, name, seconds):
+        self.now += seconds
+        self.order.append(name)
+
+    async def send(self, stream, name, count, seconds):
+        for _ in range(count):
+            self.do(name, seconds)
+            await stream.share()
+
+    async def beside(self, streams, seconds):
+        """Take a turn of so many seconds again and again, until the streams have ended."""
+        running = asyncio.gather(*streams)
+        while not running.done():
+            self.do("other", seconds)
+            await asyncio.sleep(0)
+        await running
+
+    def bursts(self, name):
+        """Return the lengths of a stream's bursts, without the last, which the end cuts short."""
+        return [len(list(run)) for who, run in groupby(self.order) if who == name][:-1]
+
+
+@pytest.fixture
+def work(monkeypatch):
+    work = Work()
+    monkeypatch.setattr(_burst, "perf_counter", lambda: work.now)
+    return work
+
+
+@pytest.mark.parametrize(
+    ("message_time", "other_time", "burst"), [(1e-6, 0, 48), (0.00019, 0, 10), (0.005, 0, 1), (0.001, 0.0205, 20)]
+)
+async def test_a_burst_lasts_two_milliseconds_or_as_long_as_the_other_tasks(
+    pair, work, message_time, other_time, burst
+):
+    _, stream, _ = await opened(pair)
+    await work.beside([work.send(stream, "stream", 300, message_time)], other_time)
+    first, _, *later = work.bursts("stream")
+    assert first <= burst + _burst.UNTIMED + 1
+    assert set(later) == {burst}
+
+
+async def test_streams_do_not_lengthen_each_others_bursts(pair, work):
+    streams = {name: (await opened(pair))[1] for name in "abcd"}
+    await work.beside([work.send(stream, name, 300, 0.00095) for name, stream in streams.items()], 0)
+    assert set(work.bursts("a")[5:]) == {2}
+
+
+async def test_a_stream_that_waits_between_its_messages_yields_rarely(pair, work):
+    _, stream, _ = await opened(pair)
+    yields = 0
+    for _ in range(200):
+        await asyncio.sleep(0)
+        work.do("pause", 0.04)
+        marker = asyncio.get_running_loop().create_future()
+        asyncio.get_running_loop().call_soon(marker.set_result, None)
+        await stream.share()
+        yields += marker.done()
+    assert yields <= 200 // 48
