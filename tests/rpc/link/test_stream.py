@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.rpc.link.stream import BURST, ConnectionEnded, Stream, StreamReset
+from orbit_lite.rpc.link._burst import BURST
+from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.wire.metadata import Headers
 from orbit_lite.rpc.wire.status import ErrorCode
 from tests import needs
@@ -163,6 +164,7 @@ async def test_what_has_come_is_read_in_one_piece_if_it_is_not_too_much(pair: Ma
 async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_ends(pair: MakePair) -> None:
     joined, ours, theirs = await opened(pair)
     written = [len(joined.to_server.written)]
+    ours.burst_left = BURST  # as for a stream whose messages have proved quick
     for _ in range(40):
         assert ours.send_now(b"x" * 100)
         if len(joined.to_server.written) > written[-1]:
@@ -177,6 +179,7 @@ async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_e
 @needs.fast_paths
 async def test_large_messages_do_not_pile_up_until_the_turn_ends(pair: MakePair) -> None:
     joined, ours, _ = await opened(pair)
+    ours.burst_left = BURST
     for _ in range(BURST):
         assert ours.send_now(b"x" * 16_000)
         assert joined.client.h2.output_size < 64 * 1024
@@ -191,7 +194,8 @@ async def test_nothing_is_sent_at_once_where_something_would_have_to_wait(pair: 
     while ours.send_now(b"x"):  # until the burst is used up
         pass
     assert ours.burst_left == 0
-    await ours.share()
+    while not ours.burst_left:
+        await ours.share()
     assert ours.send_now(b"x")
     theirs.reset(ErrorCode.CANCEL)
     await joined.settle()
@@ -305,3 +309,12 @@ async def test_after_release_nobody_is_told_of_a_failure(pair: MakePair) -> None
     ours.reset(ErrorCode.CANCEL)
     await joined.settle()
     assert told == []
+
+
+@pytest.mark.parametrize(("seconds_left", "sends_ping"), [(30, True), (0, False)])
+async def test_a_draining_server_asks_for_a_receipt_only_within_its_grace(pair, seconds_left, sends_ping):
+    """If nginx reads a PING together with the connection's end, it resets the streams that have just ended."""
+    joined, _, _ = await opened(pair)
+    before = len(joined.to_client.written)
+    await joined.server.wait_delivered(asyncio.get_running_loop().time() + seconds_left)
+    assert (len(joined.to_client.written) > before) == sends_ping
