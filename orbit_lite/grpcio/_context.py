@@ -64,14 +64,14 @@ class Context:
 
     def auth_context(self) -> dict[str, list[bytes]]:
         transport = self._call.stream.connection.outbox.transport
-        if transport is None or (tls := transport.get_extra_info("ssl_object")) is None:
+        if transport is None or (handshake := transport.get_extra_info("client_handshake")) is None:
             return {"transport_security_type": [b"insecure"], "security_level": [b"TSI_SECURITY_NONE"]}
         found = {"transport_security_type": ["ssl"], "security_level": ["TSI_PRIVACY_AND_INTEGRITY"]}
-        found["ssl_session_reused"] = [str(tls.session_reused).lower()]
+        found["ssl_session_reused"] = [str(handshake.is_resumed).lower()]
         certificate: Any = self._call.peer.certificate
         if certificate:
             found[_COMMON], found[_ALTERNATIVE] = names_in(certificate)
-            found["x509_pem_cert"] = [ssl.DER_cert_to_PEM_cert(tls.getpeercert(True))]
+            found["x509_pem_cert"] = [ssl.DER_cert_to_PEM_cert(handshake.certificate)]
         return {key: [value.encode() for value in values] for key, values in found.items() if values}
 
     def peer_identity_key(self) -> str | None:

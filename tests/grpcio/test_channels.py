@@ -4,12 +4,15 @@ import json
 import socket
 import ssl
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from queue import Queue
 
 import pytest
 
+import orbit_lite.grpcio as ours
 from tests import needs
 
 pytestmark = pytest.mark.quick
@@ -238,6 +241,33 @@ def test_mutual_tls_tells_the_handler_who_calls(sides, authority, new_authority)
     for pair in (), pair_of(new_authority().issue()):
         assert sides.failure(stub(*pair), b"")[0] == "UNAVAILABLE"
     assert seen == ["x509_subject_alternative_name", b"spiffe://test/ann", own[1] + b"\n"]
+
+
+def test_a_handler_knows_its_caller_after_the_connection_has_closed(authority):
+    roots = authority.roots.read_bytes()
+    has_begun, has_left = threading.Event(), threading.Event()
+    identities = Queue()
+
+    def handler(request, context):
+        context.add_callback(has_left.set)
+        has_begun.set()
+        has_left.wait(30)
+        time.sleep(0.1)  # the socket closes a turn later
+        identities.put(context.peer_identities())
+
+    with ThreadPoolExecutor(1) as threads:
+        methods = {"Call": ours.unary_unary_rpc_method_handler(handler)}
+        server = ours.server(threads, [ours.method_handlers_generic_handler("test.Audit", methods)])
+        credentials = ours.ssl_server_credentials([pair_of(authority.issue())], roots, True)
+        port = server.add_secure_port("localhost:0", credentials)
+        server.start()
+        shown = ours.ssl_channel_credentials(roots, *pair_of(authority.issue("spiffe://test/ann", dns="")))
+        with ours.secure_channel(f"localhost:{port}", shown) as channel:
+            call = channel.unary_unary("/test.Audit/Call").future(b"")
+            assert has_begun.wait(30)
+        assert identities.get(timeout=30) == [b"spiffe://test/ann"]
+        assert call.done()
+        server.stop(0).wait()
 
 
 def test_certificates_and_keys_may_have_crlf(sides, authority):

@@ -159,3 +159,30 @@ async def test_a_client_that_leaves_a_stream_causes_no_log_line(
         may_leave.set()
         await has_ended.wait()
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.INFO] == []
+
+
+async def test_data_passes_the_buffers_of_tls_in_pieces(server, authority):
+    """A `MemoryBIO` never shrinks, so its largest content is what an idle connection keeps."""
+    contents = []
+
+    class Watching(ssl.SSLObject):
+        def read(self, *args):
+            contents.append(buffers[0].pending)
+            return super().read(*args)
+
+        def write(self, data):
+            written = super().write(data)
+            contents.append(buffers[1].pending)
+            return written
+
+    def wrap_bio(incoming, outgoing, **options):
+        buffers.extend([incoming, outgoing])
+        return ssl.SSLContext.wrap_bio(context, incoming, outgoing, **options)
+
+    buffers = []
+    context = for_client(authority.issue())
+    context.sslobject_class = Watching
+    context.wrap_bio = wrap_bio
+    async with Channel.from_url(address(server), ssl=context) as channel:
+        assert await echo(channel, "x" * 1_000_000) == "x" * 1_000_000
+    assert 16_000 < max(contents) < 50_000
