@@ -241,3 +241,14 @@ async def test_a_status_is_set_at_once_also_by_the_generated_enum_and_may_be_awa
     service.state.drain()
     await service.set_serving_status(shared.HealthCheckResponseServingStatus.SERVING)
     assert service.state.get("") is ServingStatus.NOT_SERVING
+
+
+def test_each_connection_has_room_for_a_watch_whatever_the_others_hold():
+    state = HealthState()
+    watches = [state.subscribe("", connection=number // 51) for number in range(10_200)]
+    with pytest.raises(OverloadedError, match="max_watches"):
+        state.subscribe("", connection=0)
+    for number in range(200, 20_000):
+        state.subscribe("", connection=number)
+    watches[0].close()
+    state.subscribe("", connection=1)
