@@ -529,3 +529,31 @@ async def test_a_server_that_sheds_at_once_does_not_attract_calls(start: Any, mo
         closed.set()
         await held
     assert shedding.calls <= 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("policy", ["pick_first", "round_robin", "least_request"])
+async def test_a_failed_dial_does_not_look_at_every_endpoint(policy):
+    async def calls_for_each_dial(count):
+        calls = dials = 0
+
+        def note(frame, event, argument):
+            nonlocal calls, dials
+            calls += event == "call" and "balance" in frame.f_code.co_filename
+            dials += event == "call" and frame.f_code.co_name == "_member_failed"
+
+        async with AsyncExitStack() as stack:
+            closed = [stack.enter_context(socket.socket()) for _ in range(count)]
+            for unused in closed:
+                unused.bind(("127.0.0.1", 0))
+            addresses = [f"127.0.0.1:{unused.getsockname()[1]}" for unused in closed]
+            channel = await stack.enter_async_context(BalancedChannel(addresses, policy=policy))
+            sys.setprofile(note)
+            try:
+                with pytest.raises(ConnectError):
+                    await channel.pick()
+            finally:
+                sys.setprofile(None)
+        return calls / dials
+
+    assert await calls_for_each_dial(200) < 2 * await calls_for_each_dial(20)
