@@ -45,6 +45,42 @@ class Coded(NamedTuple):
             raise SerializationError(f"the codec has failed: {type(error).__name__}: {error}") from error
 
 
+class Encoded:
+    """A request that was encoded when the program handed it over. A call takes it in place of the message.
+
+    Attributes:
+        data: the message's bytes.
+        message: the program's object, for code that has asked to see it. None if no such code exists.
+    """
+
+    __slots__ = ("data", "message")
+
+    def __init__(self, data: bytes, message: object = None) -> None:
+        self.data = data
+        self.message = message
+
+
+def encode_now(message: object, message_type: type) -> object:
+    """Return a message as `Encoded`. If that fails, return the message itself, so that its call raises the error."""
+    if type(message) is Encoded:
+        return message
+    try:
+        return Encoded(encoder(message_type)(message), message)
+    except SerializationError:
+        return message
+
+
+def copy_of(message: object) -> object:
+    """Return a deep copy of a message. Return any other object, and a message that cannot be encoded, as it is."""
+    if not hasattr(message, "FromString"):
+        return message
+    message_type: type = type(message)
+    try:
+        return decoder(message_type)(encode(message, message_type))
+    except SerializationError:
+        return message
+
+
 def encode(message: object, message_type: type) -> bytes:
     """Return the message's bytes. Raises SerializationError."""
     return encoder(message_type)(message)

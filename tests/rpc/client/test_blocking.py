@@ -21,6 +21,7 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 
+from orbit_lite.codec import ServiceStub
 from orbit_lite.errors import ConfigurationError, ConnectError, OrbitError
 from orbit_lite.rpc import (
     BlockingChannel,
@@ -573,3 +574,55 @@ def test_a_forked_child_is_told_to_open_its_own(port: int) -> None:
         process.join(PATIENCE)
         assert process.exitcode == 7
         assert opened.stub(EchoStub).say(StringValue("a")).value == "a"
+
+
+@pytest.mark.parametrize("method", ["join", "count"])
+def test_a_call_can_interrupt_a_stream_at_any_line(port, method):
+    """A signal's handler runs between any two steps of the main thread. Here a trace function stands in for it."""
+    answers = []
+
+    def interrupt(frame, event, argument):
+        if not frame.f_code.co_filename.endswith("handover.py"):
+            return None
+        if threading.current_thread() is thread:
+            answers.append(stub.say(StringValue("alive")).value)
+        return interrupt
+
+    def stream():
+        sys.settrace(interrupt)
+        if method == "join":
+            answers.append(stub.join(words(*"abcdefghijkl")).value)
+        else:
+            answers.append(" ".join(reply.value for reply in stub.count(StringValue("12"))))
+
+    channel = BlockingChannel("127.0.0.1", port)
+    stub = channel.stub(EchoStub)
+    thread = threading.Thread(target=stream, daemon=True)
+    thread.start()
+    thread.join(3 * PATIENCE)
+    assert not thread.is_alive()
+    channel.close()
+    assert set(answers[:-1]) == {"alive"}
+    assert answers[-1] == " ".join("abcdefghijkl" if method == "join" else map(str, range(12)))
+
+
+@pytest.mark.parametrize("method", ["join", "chat"])
+def test_a_request_that_cannot_be_encoded_fails_its_upload(channel, method):
+    with pytest.raises(OrbitError, match=r"StringValue|EncodeError"):
+        list(getattr(channel.stub(EchoStub), method)([*words("a", "b", "c"), 5]))
+
+
+def test_an_interceptor_that_wraps_the_sending_gets_the_messages_themselves(port):
+    @contextlib.asynccontextmanager
+    async def shout(call):
+        send = call.send_message
+        call.send_message = lambda message, **options: send(StringValue(message.value.upper()), **options)
+        yield
+
+    with BlockingChannel("127.0.0.1", port, interceptors=[shout]) as channel:
+        assert channel.stub(EchoStub).join(words(*"abcd")).value == "A B C D"
+        assert channel.call(GeneratedStub(channel).say, StringValue("a")).value == "A"
+
+
+class GeneratedStub(EchoStub, ServiceStub):
+    """As our generator writes it."""
