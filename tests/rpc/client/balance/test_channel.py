@@ -459,6 +459,18 @@ async def test_a_second_message_does_not_start_a_hedged_call_again(start: Any) -
     assert a.calls == 1
 
 
+async def test_a_hedged_call_that_has_ended_gives_its_reply_to_an_iteration(start):
+    a = await start("a")
+    config = for_all(hedgingPolicy={"maxAttempts": 2, "hedgingDelay": "600s"})
+    async with (
+        BalancedChannel(a.url, service_config=config) as channel,
+        channel.request(PATH, Cardinality.UNARY_UNARY, bytes, bytes) as call,
+    ):
+        await call.send_message(b"?")
+        await call.recv_initial_metadata()
+        assert [reply async for reply in call] == [b"a"]
+
+
 async def test_a_hedged_call_fails_when_all_attempts_have(start: Any) -> None:
     a = await start("a")
     a.error = Unavailable("down")
