@@ -247,3 +247,45 @@ def test_a_new_proposal_does_not_revive_a_forgotten_session_while_an_older_propo
     own.end(newer)
     newest, since = own.begin(table, commit=4)
     assert table.apply(own.name, newest, lambda: b"newest", index=5, since=since) == b"newest"
+
+
+@given(CALLS, CALLS)
+def test_a_frozen_table_is_the_table_of_that_moment(before, after):
+    def fill(table, calls, first):
+        for index, (client, seq) in enumerate(calls, first):
+            apply(table, client, seq, giving(b"%d" % index), index=index, since=index)
+
+    table, never_dumped = Sessions(3), Sessions(3)
+    fill(table, before, 1)
+    expected = Sessions(3)
+    fill(expected, before, 1)
+    frozen = table.freeze()
+    fill(table, after, 100)
+    fill(never_dumped, before, 1)
+    fill(never_dumped, after, 100)
+
+    assert b"".join(frozen) == expected.dump()
+    assert table.dump() == never_dumped.dump()
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_snapshot_encodes_only_the_results_of_changed_sessions_and_not_at_its_beginning(is_restored):
+    class Result(bytes):
+        def __len__(self):
+            encoded.append(self)
+            return super().__len__()
+
+    table, encoded = Sessions(10), []
+    for client in "abc":
+        apply(table, client, 1, giving(Result(client.encode())))
+    data = table.dump()
+    if is_restored:
+        table.load(data)
+    idle = list(table.freeze())[3]
+    apply(table, "b", 2, giving(Result(b"new")))
+    encoded.clear()
+
+    frozen = table.freeze()
+    assert not encoded
+    assert list(frozen)[3] is idle
+    assert encoded == ([b"new"] if is_restored else [b"b", b"new"])
