@@ -29,6 +29,7 @@ from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.state import KeptBatch
 from orbit_lite.raft.ports import AskingTransport
 from orbit_lite.raft.transfer import in_thread
+from orbit_lite.raft.trust import check_founding
 
 __all__ = ["KeepingStore", "LogSpace", "Retention", "limit_of"]
 
@@ -259,6 +260,7 @@ class Retention:
         in_memory = self.core.log.base_index
         try:
             said = await self.transport.ask_who(node_id)
+            check_founding(node_id, said.founding, self.core.configuration.founding)
         except OrbitError:
             said = None
         if said is None or said.position is None or said.node_id != str(node_id):
