@@ -6,9 +6,11 @@ import pytest
 
 from orbit_lite import NodeId, OrbitError
 from orbit_lite.errors import DrainingError
-from orbit_lite.rpc import Channel, ConnectionPool, DrainResult, ServerConfig, deadline_scope
+from orbit_lite.rpc import Channel, ConnectionPool, DrainResult, ServerConfig, TransportConfig, deadline_scope
+from orbit_lite.services.raft import _standby
 from orbit_lite.services.raft._standby import stand_by
-from orbit_lite.services.raft.links import IDENTIFY, PeerLink
+from orbit_lite.services.raft.links import IDENTIFY, PeerLink, Purpose
+from orbit_proto.orbit import lite
 from tests.laws.members.deployment import WRITE, deployed, until
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
@@ -74,6 +76,36 @@ async def test_standing_by_keeps_no_connection_to_another_member_and_trusts_nobo
 
         await until(lambda: peer.server.connections == before + 3)
         assert right.identified_as is None
+
+
+@pytest.mark.parametrize("was_used", [False, True])
+async def test_a_silent_spare_connection_is_tested_and_replaced_if_it_is_dead(was_used, reserve_port, monkeypatch):
+    def connection():
+        return link._lane(Purpose.CONSENSUS).channel._connection
+
+    async with deployed(reserve_port, "ab") as cluster, ConnectionPool() as pool:
+        us, peer = cluster.members
+        link = PeerLink(peer.name, peer.address, pool, TransportConfig(request_timeout=0.5))
+        await stand_by(link, us.node)
+        if was_used:
+            await link.call(us.node, IDENTIFY, lite.IdentifyRequest(), lite.IdentifyResponse, Purpose.CONSENSUS)
+        await asyncio.sleep(0.1)
+        first, heard_at = connection(), connection().last_received
+        await stand_by(link, us.node)
+        assert first.last_received == heard_at
+
+        monkeypatch.setattr(_standby, "_QUIET", 0.05)
+        await stand_by(link, us.node)
+        assert connection() is first
+        assert first.last_received > heard_at
+
+        await asyncio.sleep(0.1)
+        first._transport.pause_reading()  # as if a tunnel had forgotten it
+        with pytest.raises(TimeoutError):
+            await stand_by(link, us.node)
+        await stand_by(link, us.node)
+        assert connection() not in (first, None)
+        link.close()
 
 
 async def test_no_connection_stands_by_for_a_removed_member_or_for_an_unknown_store_of_its_name(reserve_port):
