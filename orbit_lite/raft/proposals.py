@@ -184,6 +184,11 @@ class Proposals:
             for result in self._waiting.pop(skipped):
                 settle([result], ProposalLost(f"entry {skipped} arrived in a snapshot, without its result"))
 
+    def fail_after(self, index: int, error: OrbitError) -> None:
+        """Fail the proposals that wait for entries after `index`, because this node will not get those entries."""
+        for place in [place for place in self._waiting if place > index]:
+            settle(self._waiting.pop(place), error)
+
     def fail_all(self, error: OrbitError) -> None:
         """Fail all waiting proposals, and any that are added later, because this node will apply no more entries."""
         if error.executed is Executed.NO:  # the others may yet commit these entries
