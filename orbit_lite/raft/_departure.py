@@ -1,7 +1,8 @@
 """How a member leaves without costing the cluster an election timeout: at its server's drain, and at its stop.
 
 A draining member has closed its port, so it should not lead. It hands over, refuses to take over, and campaigns late.
-It still leads if no other member can, because its running calls need a leader.
+It still leads if no other member can, because its running calls need a leader. `core._departure` has the rules on
+terms, and this module has the timing.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ import math
 from contextlib import suppress
 
 from orbit_lite.errors import OrbitError
+from orbit_lite.raft.core._departure import insistence
 from orbit_lite.raft.core.errors import TransferFailed
-from orbit_lite.raft.core.messages import Outgoing, Role, TimeoutNowRequest
+from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.core.quorum import is_majority
 from orbit_lite.raft.driver import Driver
 from orbit_lite.raft.operations import Operations
@@ -100,12 +102,6 @@ class Departure:
         if self._stopping is not None:
             await asyncio.wait([self._stopping])
 
-    def check_may_take_over(self, request: TimeoutNowRequest) -> None:
-        """Raise TransferFailed if this node should not lead, so that the leader asks another voter without delay."""
-        core = self._core
-        if request.term <= core.term and (core.is_draining or core.lets_others_lead):  # for later terms, see `_insist`
-            raise TransferFailed(f"{core.node_id} {'drains' if core.is_draining else 'lets others lead for now'}")
-
     def _may_lead(self) -> bool:
         """Return whether this node leads, or is about to, because the leader has handed over to it."""
         return self._core.role is Role.LEADER or self._core.is_transfer_target
@@ -164,17 +160,11 @@ class Departure:
         return self._asked_at + _LIMIT
 
     async def _insist(self, operations: Operations, deadline: float) -> None:
-        """Make a voter campaign although it drains, because this leader stops and has found no other successor.
-
-        A draining voter refuses a TimeoutNow of its own term, but obeys one of a later term, in which it has no leader.
-        That is safe: any node may raise the term, and the first TimeoutNow has ended this leader's lease.
-        """
-        core = self._core
+        """Make a voter campaign although it drains, because this leader stops and has found no other successor."""
         for voter in operations.refusers:
-            leadership = core.leadership
-            if leadership is None or leadership.has_lease or leadership.transfer is not None:
+            if (sent := insistence(self._core, voter)) is None:
                 return
             with suppress(Exception):  # a timeout, or whatever a user's transport raises
                 async with asyncio.timeout_at(deadline):
-                    await self._driver.exchange.ask(Outgoing(voter, TimeoutNowRequest(core.term + 1, core.node_id)))
+                    await self._driver.exchange.ask(sent)
                 return

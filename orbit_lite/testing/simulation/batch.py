@@ -55,6 +55,9 @@ EFFECTS = (
     "operation given up",
     "change of membership refused",
     "vote under steady load",
+    "hand-over in a drain",
+    "hand-over refused",
+    "hand-over to a draining voter",
     "election",
     "restart",
 )

@@ -8,11 +8,14 @@ their frequency (swarm testing, Groce et al. 2012), because faults hide each oth
 from __future__ import annotations
 
 from collections.abc import Iterator
+from heapq import merge
 from itertools import combinations
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from orbit_lite import _lazy
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, TransferFailed
+from orbit_lite.testing.simulation._departure import Departure
 from orbit_lite.testing.simulation._kernel.driver import Action, draw_weighted, duration
 from orbit_lite.testing.simulation._kernel.network import Link, Weather, between, links
 from orbit_lite.testing.simulation.disk import SimulatedDisk
@@ -26,11 +29,30 @@ __all__ = ["KINDS", "Action", "Faults", "draw_actions", "draw_weighted"]
 
 ACTED = 8  # kind of step
 
+#: The share of the runs that have planned stops.
+_DEPLOYED_SHARE = 0.3
+#: The average time between two planned stops, as a multiple of the time between two faults.
+_DRAIN_INTERVALS = 4
+
 
 def draw_actions(simulation: Simulation) -> Iterator[Action]:
     """Yield an endless series of random faults, in order of time. The simulation's seed determines them."""
+    return merge(_draw_faults(simulation), _draw_drains(simulation), key=attrgetter("time"))
+
+
+def _draw_drains(simulation: Simulation) -> Iterator[Action]:
+    """Yield the planned stops of a run. Most runs have none, since stops leave other faults less time to act."""
+    random, config = simulation.world.stream("drains"), simulation.config
+    has_drains = "drain" in config.faults and (len(config.faults) == 1 or random.random() < _DEPLOYED_SHARE)
+    time = 0.0
+    while has_drains:
+        time += random.expovariate(1 / (_DRAIN_INTERVALS * config.fault_interval))
+        yield Action(time, "drain", (random.random(), random.random(), random.random()))
+
+
+def _draw_faults(simulation: Simulation) -> Iterator[Action]:
     random = simulation.world.stream("faults")
-    kinds = [kind for kind in KINDS if kind in simulation.config.faults]
+    kinds = [kind for kind in KINDS if kind in simulation.config.faults and kind != "drain"]
     mix = [kind for kind in kinds if random.random() < 0.5] or kinds
     weights = [random.random() ** 2 + 0.05 for _ in mix]
     interval = simulation.config.fault_interval * random.choice((0.4, 1.0, 1.0, 2.5))
@@ -102,6 +124,16 @@ class Faults:
             return ""
         node.process.pause(duration(length))
         return f"{node.name} for {duration(length):.2f} s"
+
+    def _drain(self, who: float, length: float, how_many: float) -> str:
+        """Drain a node, and then stop it. In a third of the cases all others drain, too, and for twice as long."""
+        first = self._node(who)
+        chosen = self.nodes if how_many < 1 / 3 else [first]
+        nodes = [node for node in chosen if node.process.runs and not node.core.is_draining]
+        for node in nodes:
+            seconds = duration(length, 2.0) * (1 if node is first else 2)
+            Departure(node, seconds, lambda: self.simulation.is_healing)
+        return " ".join(node.name for node in nodes)
 
     # ---------------------------------------------------------------- disks
 

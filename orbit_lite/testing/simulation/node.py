@@ -32,9 +32,12 @@ from orbit_lite.raft import (
     SnapshotMeta,
     StateMachine,
     StoreFailed,
+    TimeoutNowRequest,
+    TransferFailed,
     decode_configuration,
 )
 from orbit_lite.raft._members.vouching import Vouching
+from orbit_lite.raft.core._departure import check_may_take_over, insistence
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import Violation, World
@@ -219,7 +222,7 @@ class SimulatedNode:
     def receive(self, rpc: Rpc) -> None:
         if self.is_up and not self.process.runs:
             self.process.post(self.receive, rpc)
-        elif self.is_up and self.accepts(rpc.source) and self.admits(rpc.source):
+        elif self.is_up and self.accepts(rpc.source) and self.admits(rpc.source) and not self._refuses(rpc):
             self.world.step(DELIVERED, self.number, rpc.source.number, rpc.sent.request.term)
             if self.world.trace is not None:
                 self.world.note(self.name, f"< {rpc.source.name} {describe(rpc.carried.request)}")
@@ -227,6 +230,16 @@ class SimulatedNode:
             self.pump()
         else:
             self.world.after(self.network.weather.minimum_delay, rpc.expire)  # connection refused
+
+    def _refuses(self, rpc: Rpc) -> bool:
+        """Return whether the request is a hand-over that this node answers with an error."""
+        if isinstance(rpc.carried.request, TimeoutNowRequest):
+            try:
+                check_may_take_over(self.core, rpc.carried.request)
+            except TransferFailed:
+                self.world.coverage["hand-over refused"] += 1
+                return True
+        return False
 
     def receive_response(self, rpc: Rpc, result: Response | OrbitError) -> None:
         if rpc.size:
@@ -560,6 +573,17 @@ class SimulatedNode:
     def transfer(self, target: NodeId) -> None:
         self.core.transfer(target, self.process.time())
         self.pump()
+
+    def set_draining(self, is_draining: bool) -> None:
+        self.core._set_draining(is_draining, self.process.time())
+        self.pump()
+
+    def insist(self, voter: NodeId) -> bool:
+        """Make a draining voter campaign, if the Raft core allows that now. Return whether it does."""
+        if (sent := insistence(self.core, voter)) is not None:
+            self.world.coverage["hand-over to a draining voter"] += 1
+            self._send(sent)
+        return sent is not None
 
     def wipe(self, disk: SimulatedDisk) -> None:
         """Simulate the loss of the node's data by replacing its disk with `disk`. The node must not be running."""

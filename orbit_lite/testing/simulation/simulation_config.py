@@ -46,6 +46,7 @@ KINDS = (
     "removal",
     "transfer",
     "lost store",
+    "drain",
 )
 
 

@@ -29,7 +29,11 @@ def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("faults", "effect"),
-    [({"add voter"}, "add voter"), ({"isolation", "slow disk"}, "snapshot replaced while it was sent")],
+    [
+        ({"add voter"}, "add voter"),
+        ({"drain"}, "hand-over to a draining voter"),
+        ({"isolation", "slow disk"}, "snapshot replaced while it was sent"),
+    ],
 )
 def test_a_few_seeds_reach_what_takes_several_steps_in_a_row(faults: set[str], effect: str) -> None:
     raft = RaftConfig(snapshot_entries=5, snapshot_trailing_entries=0, snapshot_chunk_bytes=64)
