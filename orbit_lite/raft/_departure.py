@@ -1,8 +1,8 @@
 """How a member leaves without costing the cluster an election timeout: at its server's drain, and at its stop.
 
-A draining member has closed its port, so it should not lead. It hands over, refuses to take over, and campaigns late.
-It still leads if no other member can, because its running calls need a leader. `core._departure` has the rules on
-terms, and this module has the timing.
+A draining member has closed its port, so it should not lead. It ends its `while_leading` work, hands over, refuses to
+take over, and campaigns late. It still leads if no other member can, because its running calls need a leader.
+`core._departure` has the rules on terms, and this module has the timing.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Departure:
             self._draining = driver.spawn(self._keep_handing_over())
         if self._may_lead():
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(grace, _LIMIT)):
+                async with asyncio.timeout(min(grace, _LIMIT + driver.work_calls.longest_wait)):
                     await self._has_tried.wait()
 
     def resume(self) -> None:
@@ -89,18 +89,29 @@ class Departure:
             self._draining.cancel()
             self._draining = None
             self._core._set_draining(False, self._driver.now())
+            self._driver.work_calls.resume()
 
     async def hand_over_for_stop(self) -> None:
-        """Refuse new proposals, and hand over if this node leads. The caller must stop the driver afterwards."""
+        """If this node leads, refuse new proposals, hand over, and halt the driver.
+
+        Cancelling this call halts the driver at once. But if the leader's work is the caller, the stop itself cancels
+        the call, so the hand-over goes on.
+        """
         driver = self._driver
+        is_called_by_work = driver.work_calls.note_stop()
         if self._stopping is None and driver.is_running and self._may_lead():
             if self._draining is not None:
                 self._draining.cancel()
             self._core._set_draining(True, driver.now())
             driver.begin_stop()
             self._stopping = driver.spawn(self._hand_over())
+            self._stopping.add_done_callback(lambda _: driver.halt())
         if self._stopping is not None:
-            await asyncio.wait([self._stopping])
+            try:
+                await asyncio.wait([self._stopping])
+            finally:
+                if not is_called_by_work:
+                    driver.halt()
 
     def _may_lead(self) -> bool:
         """Return whether this node leads, or is about to, because the leader has handed over to it."""
@@ -118,6 +129,7 @@ class Departure:
     async def _hand_over(self) -> None:
         """Try once to let another voter lead. A leader that finds no successor leads on."""
         driver, core = self._driver, self._core
+        await driver.work_calls.end()
         deadline = self._deadline()
         while self._awaits_votes() and driver.now() < deadline:
             await driver.changes.wait(_POLL)

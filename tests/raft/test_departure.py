@@ -324,6 +324,153 @@ async def test_a_draining_voter_that_alone_can_win_leads_until_another_has_caugh
         assert any(node.is_leader() for node in lagging)
 
 
+# ---------------------------------------------------------------- the leader's work
+
+
+class Shifts:
+    """Work for all members, which notes when each call begins and ends."""
+
+    def __init__(self, cleanup):
+        self.cleanup = cleanup
+        self.events = []
+
+    async def __call__(self, term):
+        self.events.append("begins")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(self.cleanup)
+            self.events.append("ends")
+
+
+async def drain_and_stop(node):
+    await drain(node)
+    await node.stop()
+
+
+@pytest.mark.parametrize("cleanup", [0, 0.2, 0.49, 3])
+@pytest.mark.parametrize("how", [drain, RaftConsensus.stop, drain_and_stop])
+@virtual_time
+async def test_a_hand_over_waits_half_a_second_for_the_leaders_work(how, cleanup):
+    async with cluster() as (_, leader, *followers):
+        work = Shifts(cleanup)
+        tasks = [asyncio.create_task(node.while_leading(work)) for node in (leader, *followers)]
+        await asyncio.sleep(0.1)
+
+        assert await seconds_for(how(leader)) == pytest.approx(min(cleanup, 0.5), abs=0.05)
+
+        await asyncio.sleep(0.05)
+        assert work.events == (["begins", "ends", "begins"] if cleanup < 0.5 else ["begins", "begins"])
+    await asyncio.gather(*tasks)
+
+
+@virtual_time
+async def test_a_drain_and_its_stop_wait_only_once_for_the_work():
+    async with cluster() as (_, leader, *followers):
+        working = asyncio.create_task(leader.while_leading(Shifts(3)))
+        for follower in followers:
+            await drain(follower)
+        await asyncio.sleep(0.1)
+
+        assert await seconds_for(drain_and_stop(leader)) < 0.6
+        await working
+
+
+@virtual_time
+async def test_a_draining_leader_takes_writes_while_its_work_cleans_up():
+    async with cluster() as (_, leader, follower, _):
+        working = asyncio.create_task(leader.while_leading(Shifts(0.4)))
+        await asyncio.sleep(0.1)
+        draining = asyncio.create_task(drain(leader))
+        await asyncio.sleep(0.1)
+
+        assert await seconds_for(follower.propose("log", b"x")) < 0.02
+        await draining
+    await working
+
+
+@pytest.mark.parametrize("place", ["work", "nested task", "own task", "cleanup"])
+@virtual_time
+async def test_work_that_calls_stop_does_not_wait_for_itself(place):
+    async def work(_):
+        try:
+            await may_stop.wait()
+            if place == "work":
+                await leader.stop()
+            elif place == "nested task":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(leader.stop())
+            else:
+                stops.append(asyncio.create_task(leader.stop()))
+                await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.1)
+            shifts.events.append("ends")
+            if place == "cleanup":
+                await leader.stop()
+
+    async with cluster() as (_, leader, *followers):
+        shifts, may_stop, stops = Shifts(0), asyncio.Event(), []
+        working = asyncio.create_task(leader.while_leading(work))
+        others = [asyncio.create_task(node.while_leading(shifts)) for node in followers]
+        await asyncio.sleep(0.1)
+        may_stop.set()
+
+        assert await seconds_for(working) < 0.15
+
+        assert not leader.is_running
+        await asyncio.sleep(0.05)
+        assert shifts.events == ["ends", "begins"]
+    await asyncio.gather(*others, *stops)
+
+
+@pytest.mark.parametrize("who", [0, 1], ids=["leader", "follower"])
+@virtual_time
+async def test_while_leading_returns_only_when_consensus_has_stopped(who):
+    async with cluster() as (_, *nodes):
+        node = nodes.pop(who)
+        stopping = asyncio.create_task(node.stop())
+
+        await node.while_leading(Shifts(0))
+
+        assert not node.is_running
+        stopping.cancel()
+        assert await seconds_for(nodes[0].propose("log", b"x")) < 0.05
+
+
+@virtual_time
+async def test_a_lone_voter_works_on_during_its_drain_and_stops_at_once():
+    async with cluster("a") as (_, leader):
+        work = Shifts(3)
+        working = asyncio.create_task(leader.while_leading(work))
+        await asyncio.sleep(0.1)
+
+        await drain(leader)
+        await asyncio.sleep(5)
+
+        assert work.events == ["begins"]
+        assert await seconds_for(leader.stop()) < 0.02
+        await working
+
+
+@virtual_time
+async def test_work_begins_again_when_a_drain_without_a_successor_is_called_off():
+    async with cluster() as (_, leader, *followers):
+        work = Shifts(0)
+        working = asyncio.create_task(leader.while_leading(work))
+        for node in *followers, leader:
+            await asyncio.sleep(0.1)
+            await drain(node)
+        await asyncio.sleep(5)
+        assert work.events == ["begins", "ends"]
+
+        leader._ports.opened(object())
+        await asyncio.sleep(0.1)
+
+        assert work.events == ["begins", "ends", "begins"]
+    await working
+
+
 # ---------------------------------------------------------------- what a planned stop must not cost a healthy member
 
 

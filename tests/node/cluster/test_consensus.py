@@ -194,6 +194,28 @@ async def test_a_leader_that_stops_hands_the_leadership_over(cluster: Cluster, m
     assert len(leaders) == 1
 
 
+async def test_a_leader_that_stops_ends_its_work_before_it_hands_over(cluster, monkeypatch):
+    async def work(_):
+        has_begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.1)
+            still_leads.append(leader.consensus.is_leader())
+
+    monkeypatch.setattr("orbit_lite.raft.observers._CLEANUP_BEFORE_HAND_OVER", 30.0)
+    first = next(iter(cluster.nodes.values()))
+    await first.consensus.propose("data", b"x")
+    leader, has_begun, still_leads = cluster.nodes[first.consensus.get_leader()], asyncio.Event(), []
+    working = asyncio.create_task(leader.consensus.while_leading(work))
+    await has_begun.wait()
+
+    await leader.stop()
+
+    await working
+    assert still_leads == [True]
+
+
 async def test_a_node_goes_on_from_its_store(cluster: Cluster) -> None:
     nodes = list(cluster.nodes.values())
     await nodes[0].consensus.propose("data", b"before")
