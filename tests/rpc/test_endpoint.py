@@ -66,6 +66,8 @@ def test_addresses_have_one_canonical_form(text: str, url: str) -> None:
         ("http://[nonsense]:1", "brackets"),
         ("http://[::1]1", "brackets"),
         ("http://a b:1", "invalid host name"),
+        ("http://a..b:1", "1 to 63 characters"),
+        ("a" * 64 + ".b:1", "1 to 63 characters"),
         ("http://-a:1", "invalid host name"),
         ("http://" + "a" * 300 + ":1", "invalid host name"),
         ("http://" + "ü" * 300 + ":1", "invalid host name"),

@@ -43,6 +43,15 @@ class AddressTable(Protocol):
     async def _ask_at(self, node_id: NodeId, address: str) -> Introduction: ...
 
 
+@runtime_checkable
+class CheckingTransport(Protocol):
+    """A transport that knows the form of its addresses."""
+
+    def _check_address(self, address: str) -> None:
+        """Raise ParseError if the address has a host name that cannot exist."""
+        ...
+
+
 async def override_address(
     table: AddressTable,
     node_id: NodeId,
