@@ -93,6 +93,7 @@ class Introduction:
         lacks: why the node does not have the whole replicated state yet; empty once it does.
         addresses: the addresses that the node uses for those members whose addresses are not in the configuration.
         removals: for each member whose name was removed and added again, the index of the entry that last removed it.
+        max_sessions: the limit under which the node applies its log, or 0 if it does not say.
     """
 
     cluster_id: str
@@ -105,6 +106,7 @@ class Introduction:
     lacks: str = ""
     addresses: Mapping[str, str] = field(default_factory=dict)
     removals: Mapping[str, int] = field(default_factory=dict)
+    max_sessions: int = 0
 
 
 # ---------------------------------------------------------------- stores and their incarnations

@@ -26,6 +26,7 @@ from typing import Final
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
+from orbit_lite.raft._members.removals import SESSION_LIMIT
 from orbit_lite.raft.core.state import MOST_TERMS_AHEAD
 from orbit_lite.storage import changes, snapshots
 from orbit_lite.storage._inspection import changing, reading
@@ -178,8 +179,9 @@ def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
     held = state.snapshot
     if held is not None and begin.snapshot is not None:
         held = replace(held, meta=begin.snapshot)
-    # The peers of the new cluster have new stores.
-    transaction.state = state._replace(hard_state=begin.hard_state, snapshot=held, incoming=None, peers={})
+    # The peers of the new cluster have new stores. The log is the old one, so it keeps its limit.
+    peers = {key: text for key, text in state.peers.items() if key == SESSION_LIMIT}
+    transaction.state = state._replace(hard_state=begin.hard_state, snapshot=held, incoming=None, peers=peers)
     changes.append(transaction, begin.entries[_common(stored.entries, begin.entries) :])
 
 

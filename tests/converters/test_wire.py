@@ -108,6 +108,7 @@ CASES = [
             st.none() | st.tuples(NUMBERS, NUMBERS),
             st.dictionaries(NAMES, NAMES, max_size=4),
             removals=st.dictionaries(NAMES, NUMBERS, max_size=4),
+            max_sessions=NUMBERS,
         ),
     ),
     Case(raft_lite.PreVoteRequestConverter, lite.BallotRequest, orbit.pre_vote_requests()),

@@ -23,6 +23,7 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.log_store_contract import put_snapshot, snapshot_of
 from orbit_lite.testing.network import MemoryNetwork
+from tests.laws.members.cluster import known_stores
 
 ME, LEADER, LATER = NodeId("me"), NodeId("leader"), NodeId("later")
 FOUNDERS = Configuration("default", (Member(ME), Member(LEADER)))
@@ -103,7 +104,7 @@ async def test_a_replayed_configuration_forgets_no_peer_that_a_later_one_names()
         await asyncio.sleep(0)
     for _ in range(20):
         await asyncio.sleep(0)
-    assert dict(store.peers()) == {LATER: "its store"}
+    assert known_stores(store) == {LATER: "its store"}
     await node.stop()
 
 

@@ -12,8 +12,10 @@ import pytest
 
 from orbit_lite import NodeId
 from orbit_lite.raft import PreVoteRequest, WipedNode
+from orbit_lite.raft._members.session_limit import saved_limit
+from orbit_lite.storage import SqliteLogStore
 from releases import ROOT, environment
-from tests.laws.members.cluster import PATIENCE, Cluster
+from tests.laws.members.cluster import PATIENCE, Cluster, known_stores
 from tests.laws.members.test_members import check_laws, perform
 
 pytestmark = pytest.mark.upgrade
@@ -159,6 +161,25 @@ async def test_replacing_again_mends_a_replacement_that_only_old_members_have_se
         await check_laws(cluster)
 
 
+async def test_a_store_keeps_its_max_sessions_through_a_roll_back_and_forth(tmp_path, reserve_port, code_of, caplog):
+    async with aclosing(Cluster(tmp_path, reserve_port, window=PATIENCE)) as cluster:
+        await cluster.found("abc")
+        machines = list(cluster.members.values())
+        async with AsyncExitStack() as cleanup:
+            old = {machine: await cleanup.enter_async_context(AsyncExitStack()) for machine in machines}
+            for machine, stack in old.items():
+                write = await stack.enter_async_context(on_release(code_of("872f43c7"), machine, leads=True))
+                await write()
+            for machine, stack in old.items():
+                await stack.aclose()
+                with SqliteLogStore.open(machine.folder) as store:
+                    assert saved_limit(store) == 10_000
+                await machine.start()
+                await machine.node.propose("tally", b"", timeout=PATIENCE)
+        await check_laws(cluster)
+    assert "max_sessions" not in caplog.text
+
+
 @pytest.mark.parametrize("release", ["706738cf", "578f5569"])
 async def test_upgraded_followers_learn_all_stores_while_the_old_release_leads(
     tmp_path, reserve_port, code_of, release
@@ -174,7 +195,7 @@ async def test_upgraded_followers_learn_all_stores_while_the_old_release_leads(
             await machine.start()
             await write()
             async with asyncio.timeout(PATIENCE):
-                while len(machine.store.peers()) < 2:  # noqa: ASYNC110
+                while len(known_stores(machine.store)) < 2:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
         await old[leader].aclose()
         await check_laws(cluster)

@@ -17,6 +17,11 @@ CONFIG = RaftConfig(
 PATIENCE = 30
 
 
+def known_stores(store):
+    """Return what a store remembers of its peers, without its own `max_sessions`."""
+    return {name: text for name, text in store.peers().items() if name.key != "max_sessions"}
+
+
 class Tally:
     count = 0
 

@@ -15,6 +15,7 @@ from orbit_lite.raft.trust import Introduction, check_store, without_future
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
+from tests.laws.members.cluster import known_stores
 
 ME, OTHER, NEW, STRANGER = (NodeId(name) for name in ("me", "other", "new", "stranger"))
 
@@ -68,7 +69,7 @@ def test_a_follower_that_was_cut_off_learns_from_a_member_who_has_joined_meanwhi
             node.admit(STRANGER, "any")
         assert transport.asked == 1
         await node.meet(STRANGER, "any")
-        assert not node.store.peers(), "something is kept of a stranger"
+        assert not known_stores(node.store), "something is kept of a stranger"
         await node.stop()
 
     run(scenario())
@@ -93,7 +94,7 @@ def test_a_member_is_asked_at_its_own_address_before_its_name_is_taken_by_anothe
         transport = Asking(Introduction("default", str(OTHER), "theirs"))
         node = await started(transport)
         await asyncio.gather(*(node.meet(OTHER, "an impostor's") for _ in range(5)))
-        assert node.store.peers() == {OTHER: "theirs"}
+        assert known_stores(node.store) == {OTHER: "theirs"}
         node.store.remember_peer(OTHER, None)
         transport.answers[OTHER] = Introduction("another", str(OTHER), "theirs")
         with pytest.raises(ClusterMismatch, match="it is of cluster 'another'"):
@@ -115,9 +116,9 @@ def test_nobody_waits_for_a_later_life_of_a_known_store_to_be_noted() -> None:
         await node.meet(OTHER, "theirs/1-a")
         transport.answers[OTHER] = Introduction("default", str(OTHER), "theirs/2-b")
         await node.meet(OTHER, "theirs/2-b")
-        assert node.store.peers() == {OTHER: "theirs/1-a"}
+        assert known_stores(node.store) == {OTHER: "theirs/1-a"}
         await asyncio.sleep(0.1)
-        assert node.store.peers() == {OTHER: "theirs/2-b"}
+        assert known_stores(node.store) == {OTHER: "theirs/2-b"}
         await node.remember_peer(OTHER, without_future("theirs/2-b"))
         with pytest.raises(WipedNode):
             check_store(OTHER, "theirs/3-c", node.store.peers()[OTHER], None)
@@ -130,7 +131,7 @@ def test_a_member_whose_address_is_not_known_is_believed() -> None:
     async def scenario() -> None:
         node = await started(Asking())
         await node.meet(OTHER, "theirs")
-        assert node.store.peers() == {OTHER: "theirs"}
+        assert known_stores(node.store) == {OTHER: "theirs"}
         await node.stop()
 
     run(scenario())

@@ -1,0 +1,141 @@
+"""An operator's mistakes cost a cluster neither its state nor its members."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
+from orbit_lite.errors import ParseError
+from orbit_lite.raft import ChangeRefused, Member, ProposalDropped, RaftConfig
+from orbit_lite.storage import MemoryLogStore
+from tests.laws.members.cluster import PATIENCE, Tally
+from tests.laws.members.deployment import NO_ELECTIONS, deployed, elect, until
+
+pytestmark = pytest.mark.pypy
+
+A, B, C, D = map(NodeId, "abcd")
+IMPOSSIBLE = ["d..localhost:50051", "http://" + "d" * 64 + ".localhost:50051", "https://.localhost"]
+
+
+@pytest.fixture
+def member(reserve_port):
+    table = {name: f"127.0.0.1:{reserve_port()}" for name in (A, B, C)}
+
+    @asynccontextmanager
+    async def running(name, founders, store_id="", max_sessions=10_000):
+        config = RaftConfig(
+            election_timeout_min=NO_ELECTIONS.election_timeout_min,
+            election_timeout_max=NO_ELECTIONS.election_timeout_max,
+            max_sessions=max_sessions,
+        )
+        store = MemoryLogStore(store_id or name.key)
+        machines = {"first": Tally(), "second": Tally()}
+        node = RaftConsensus(name, founders, config, store=store, machines=machines, join=not founders)
+        async with GrpcRaftTransport(name, table) as transport, node:
+            await node.start(transport)
+            async with await start_raft_server(node, table[name]):
+                yield node
+
+    return running
+
+
+# ---------------------------------------------------------------- another founding
+
+
+async def test_a_member_of_another_founding_does_not_confirm_a_first_command(member):
+    async with member(B, [A, B, C]) as b, member(C, [A, B, C]):
+        await elect(b)
+        await b.read(timeout=PATIENCE)
+        async with member(A, [A]) as a:
+            await a.propose("first", b"", timeout=PATIENCE)
+
+            with pytest.raises(ProposalDropped, match=r"a\) cannot confirm .* founded apart"):
+                await b.peers.check_kind("first")
+            assert "founded apart" in await b.peers.lacks(A)
+
+
+async def test_a_majority_uses_a_new_machine_beside_a_founder_that_has_founded_again(member):
+    async with member(B, []) as b, member(C, []):
+        async with member(A, [A]) as a:
+            await a.read(timeout=PATIENCE)
+            for name in B, C:
+                await a.add_node(name)
+            await a.transfer_leadership(B)
+            await b.propose("first", b"", timeout=PATIENCE)
+            await until(lambda: b.peers.transport.heard_from(A))
+        async with member(A, [A], "new disk"):
+            assert await b.propose("second", b"", timeout=PATIENCE) == b"1"
+
+
+# ---------------------------------------------------------------- another max_sessions
+
+
+@pytest.mark.parametrize("founders", [[A, B], []], ids=["founder", "joiner"])
+async def test_members_with_different_limits_both_log_an_error_and_go_on(founders, member, caplog):
+    def errors(text):
+        return [record for record in caplog.records if record.levelname == "ERROR" and text in record.message]
+
+    async with AsyncExitStack() as cleanup:
+        a = await cleanup.enter_async_context(member(A, founders or [A]))
+        b = await cleanup.enter_async_context(member(B, founders, max_sessions=7))
+        if founders:
+            await elect(a)
+        else:
+            await a.read(timeout=PATIENCE)
+            await a.add_node(B)
+
+        assert await b.propose("first", b"", timeout=PATIENCE) == b"1"
+
+    assert len(errors(f"{A} has max_sessions=10000, but {B} has max_sessions=7")) == 1
+    assert len(errors(f"{B} has max_sessions=7, but {A} has max_sessions=10000")) == 1
+
+
+# ---------------------------------------------------------------- an impossible host name
+
+
+@pytest.mark.parametrize("address", IMPOSSIBLE)
+async def test_an_impossible_host_name_is_refused_where_it_is_given(address, member):
+    with pytest.raises(ParseError, match="invalid host name"):
+        GrpcRaftTransport(A, {B: address})
+    async with GrpcRaftTransport(A, {}) as transport:
+        with pytest.raises(ParseError, match="invalid host name"):
+            await RaftConsensus(A, {A: "", B: address}, store=MemoryLogStore()).start(transport)
+    async with member(A, [A]) as a:
+        await a.read(timeout=PATIENCE)
+        last_index = a.core.last_index
+        for change in a.add_node(D, address), a.move_node(A, address):
+            with pytest.raises(ChangeRefused, match="invalid host name"):
+                await change
+        assert a.core.last_index == last_index
+
+
+@pytest.mark.parametrize("address", [*IMPOSSIBLE[:2], "[::1%a..b]:50051"])
+async def test_a_log_with_an_impossible_host_name_starts_and_can_be_mended(address, reserve_port):
+    async with deployed(reserve_port) as cluster:
+        leader, follower, _ = cluster.members
+        leader.node.core.change(Member(D, address, voter=False), D, leader.node._driver.now())  # as 0.12.0 did
+        await cluster.write(follower)
+        await follower.stop()
+        await follower.start()
+        await until(lambda: follower.transport.addresses().get(D) == address)
+        await follower.transport.ask_around()
+        await asyncio.sleep(0.2)  # the spare connections are dialled meanwhile
+
+        await leader.node.remove_node(D)
+
+        for member in cluster.members:
+            await cluster.write(member)
+
+
+async def test_no_error_of_a_spare_connection_ends_consensus(reserve_port, monkeypatch):
+    async def fail(self, target):
+        failures.append(target)
+        raise RuntimeError("a defect")
+
+    failures = []
+    monkeypatch.setattr(GrpcRaftTransport, "_stand_by", fail)
+    async with deployed(reserve_port) as cluster:
+        await until(lambda: len(failures) > 6)
+        for member in cluster.members:
+            await cluster.write(member)
