@@ -1,6 +1,6 @@
 """Somebody who follows a page of the documentation, on a machine that stands for several.
 
-Each page has a folder of its own. Ports 8000 and 50051 to 50059 become free ones, and the machines 10.0.0.1,
+Each page has a folder of its own. Ports 8000 and 50051 to 50060 become free ones, and the machines 10.0.0.1,
 10.0.0.2 … become addresses of this one.
 A token such as `ORB1-<digest>-<secret>` becomes the last one that a node has printed.
 """
@@ -51,7 +51,7 @@ CLUSTER = (
 )
 
 _DATABASE = "postgresql://orbit@db/shop"
-_PORT = re.compile(r"\b5005[1-9]\b|(?<=--port )8000\b|(?<=localhost:)8000\b")
+_PORT = re.compile(r"\b5005[1-9]\b|\b50060\b|(?<=--port )8000\b|(?<=localhost:)8000\b")
 _TOKEN = re.compile(r"ORB\d-[\w<>]+-[\w<>]+")
 #: A client may warn at any moment about a node that the reader has stopped.
 _NODE_IS_AWAY = re.compile(r"WARNING orbit_lite\.(rpc: cannot connect|node\.client: ).*\n")
@@ -245,6 +245,9 @@ class Reader:
         place = f"{place}: {command}"
         if command in self._running and shown is not None and shown.endswith("^C"):
             assert self._running.pop(command).stop() == 0, place
+            return
+        if job := re.fullmatch(r"kill %(\d); wait %\1", command):  # a shell's numbers, if the newest jobs end first
+            assert self._running.pop(list(self._running)[int(job[1]) - 1]).stop(signal.SIGTERM) == 0, place
             return
         if command == "cp -R /path/to/orbit-lite/docs/examples/notes/. .":
             for file in filter(Path.is_file, NOTES.iterdir()):

@@ -16,7 +16,7 @@ The word behind a block's fence says what it is:
 
 With a name, as in `toml node.toml`, a block is saved. Readers do not see the name: say it in the text, too.
 `orbit-lite serve`, and what ends with &, goes on until the end of the page, or until the same command is shown again
-with ^C below it. Comments say what happens between the blocks:
+with ^C below it, or until `kill %N; wait %N`. Comments say what happens between the blocks:
 
     <!-- a cluster runs -->     three nodes, node-1 at 10.0.0.1 and so on, with the bank of the demo, where
                                 alice has 1000

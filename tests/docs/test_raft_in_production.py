@@ -3,9 +3,10 @@
 import asyncio
 import json
 import re
+import shutil
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs.signals, needs.s
 
 DOCS = Path(__file__).parents[2] / "docs"
 NAMES = ["visits-0", "visits-1", "visits-2"]
+LATER = ["visits-3", "visits-4"]
 ADA = b"\x0a\x03Ada"
 
 
@@ -35,57 +37,138 @@ def folder(tmp_path):
     return tmp_path
 
 
-async def test_a_rolling_restart_fails_no_write_and_health_follows_the_majority(folder, reserve_port):
-    ports = {name: reserve_port() for name in NAMES}
-    probes = {name: f"127.0.0.1:{reserve_port()}" for name in NAMES}
-    addresses = {name: f"localhost:{port}" for name, port in ports.items()}
-    (folder / "members.json").write_text(json.dumps(addresses), "utf-8")
-    files = CredentialFiles(certificate=folder / "web.crt", key=folder / "web.key", roots=folder / "ca.crt")
-    processes, visits, is_done = {}, [], asyncio.Event()
+class Members:
+    """The processes of the page's members, and their operator."""
 
-    def start(name):
-        command = [sys.executable, "member.py", name, "--listen", f"127.0.0.1:{ports[name]}", "--health", probes[name]]
-        processes[name] = stack.enter_context(subprocess.Popen(command, cwd=folder))
-        stack.callback(processes[name].kill)
+    def __init__(self, folder, reserve_port, stack):
+        self.folder = folder
+        self.ports = {name: reserve_port() for name in NAMES + LATER}
+        self.probes = {name: f"127.0.0.1:{reserve_port()}" for name in self.ports}
+        self.addresses = {name: f"localhost:{port}" for name, port in self.ports.items()}
+        self.processes = {}
+        self._stack = stack
+        (folder / "members.json").write_text(json.dumps({name: self.addresses[name] for name in NAMES}), "utf-8")
 
-    async def stop(name):
-        processes[name].terminate()
-        assert await asyncio.to_thread(processes[name].wait) == 0
+    def start(self, name, *options):
+        listen = f"127.0.0.1:{self.ports[name]}"
+        command = [sys.executable, "member.py", name, "--listen", listen, "--health", self.probes[name], *options]
+        self.processes[name] = self._stack.enter_context(subprocess.Popen(command, cwd=self.folder))
+        self._stack.callback(self.processes[name].kill)
 
-    async def until_status(name, status):
+    async def found(self):
+        for name in NAMES:
+            self.start(name)
+        for name in NAMES:
+            await self.until_status(name, ServingStatus.SERVING)
+
+    async def stop(self, name):
+        self.processes[name].terminate()
+        assert await asyncio.to_thread(self.processes[name].wait) == 0
+
+    async def until_status(self, name, status):
         while True:
-            assert processes[name].poll() is None
+            assert self.processes[name].poll() is None
             with suppress(OrbitError):
-                async with Channel(probes[name]) as channel:
+                async with Channel(self.probes[name]) as channel:
                     if await HealthClient(channel).check("") is status:
                         return
             await asyncio.sleep(0.1)
 
-    async def write(channel):
-        while not is_done.is_set():
-            reply = await channel.unary_unary("/hello.Greeter/Greet", ADA, bytes, timeout=60)
-            visits.append(int(re.search(rb"visit (\d+)", reply)[1]))
-            await asyncio.sleep(0.01)
+    async def raft(self, *words, via=NAMES[1], file="admin.pem"):
+        """Run `orbit-lite raft`, and return its exit status."""
+        options = ["-e", self.addresses[via], "--cluster-file", str(self.folder / file), "--timeout", "60s"]
+        return await asyncio.to_thread(main, ["raft", *words, *options])
 
-    with ExitStack() as stack:
-        for name in NAMES:
-            start(name)
-        for name in NAMES:
-            await until_status(name, ServingStatus.SERVING)
-        channel = BalancedChannel(list(addresses.values()), ssl=ClusterCredentials(files, "visits"))
+    async def add(self, name):
+        self.start(name, "--join")
+        assert await self.raft("add", name, self.addresses[name]) == 0
+
+    @asynccontextmanager
+    async def load(self, names):
+        """Write through these members during the block. No write may fail, be lost or count twice."""
+
+        async def greet():
+            reply = await channel.unary_unary("/hello.Greeter/Greet", ADA, bytes, timeout=60)
+            return int(re.search(rb"visit (\d+)", reply)[1])
+
+        async def write():
+            while not is_done.is_set():
+                visits.append(await greet())
+                await asyncio.sleep(0.01)
+
+        folder, visits, is_done = self.folder, [], asyncio.Event()
+        files = CredentialFiles(certificate=folder / "web.crt", key=folder / "web.key", roots=folder / "ca.crt")
+        channel = BalancedChannel([self.addresses[name] for name in names], ssl=ClusterCredentials(files, "visits"))
         async with channel, asyncio.TaskGroup() as writers:
-            await channel.unary_unary("/hello.Greeter/Greet", b"", bytes, timeout=60)  # it needs all founders
+            before = await greet()  # the first write needs all founders
             for _ in range(3):
-                writers.create_task(write(channel))
-            for name in NAMES:
-                await stop(name)
-                start(name)
-                await until_status(name, ServingStatus.SERVING)
+                writers.create_task(write())
+            yield
             is_done.set()
         assert len(visits) > 3
-        assert sorted(visits) == list(range(1, len(visits) + 1))
+        assert sorted(visits) == list(range(before + 1, before + len(visits) + 1))
 
-        await stop(NAMES[0])
-        await stop(NAMES[1])
-        await until_status(NAMES[2], ServingStatus.NOT_SERVING)
-        await stop(NAMES[2])
+
+@pytest.fixture
+def members(folder, reserve_port):
+    with ExitStack() as stack:
+        yield Members(folder, reserve_port, stack)
+
+
+def test_the_program_has_fewer_than_100_lines(folder):
+    assert len((folder / "member.py").read_text("utf-8").splitlines()) < 100
+
+
+async def test_a_rolling_restart_fails_no_write_and_health_follows_the_majority(members):
+    await members.found()
+    async with members.load(NAMES):
+        for name in NAMES:
+            await members.stop(name)
+            members.start(name, "--join")
+            await members.until_status(name, ServingStatus.SERVING)
+
+    await members.stop(NAMES[0])
+    await members.stop(NAMES[1])
+    await members.until_status(NAMES[2], ServingStatus.NOT_SERVING)
+    await members.stop(NAMES[2])
+
+
+async def test_growing_shrinking_and_replacing_fail_no_write(members):
+    await members.found()
+    async with members.load(NAMES):
+        for name in LATER:
+            await members.add(name)
+    async with members.load(NAMES + LATER):
+        for name in NAMES[0], LATER[1]:
+            assert await members.raft("transfer", name) == 0
+            await members.stop(name)
+            assert await members.raft("remove", name) == 0
+        await members.stop(NAMES[2])
+        shutil.rmtree(members.folder / f"{NAMES[2]}.raft")
+        assert await members.raft("remove", NAMES[2]) == 0
+        await members.add(NAMES[2])
+        await members.until_status(NAMES[2], ServingStatus.SERVING)
+
+
+async def test_the_guard_admits_only_operators_to_the_admin_service(members, folder):
+    program = (
+        (folder / "member.py").read_text("utf-8").replace("Server(services)", "Server(services, guard=check_operator)")
+    )
+    (folder / "member.py").write_text(f"from operators import check_operator\n{program}", "utf-8")
+    subprocess.run(["sh", "-c", "umask 077; cat web.key web.crt ca.crt > web.pem"], cwd=folder, check=True)  # noqa: ASYNC221
+    await members.found()
+
+    async with members.load(NAMES):
+        assert await members.raft("remove", NAMES[2], file="web.pem") != 0
+        assert await members.raft("transfer") == 0
+        await asyncio.sleep(0.2)
+
+
+def test_a_background_task_that_fails_ends_the_member_with_its_error(members, folder, capfd):
+    program = (folder / "member.py").read_text("utf-8")
+    (folder / "member.py").write_text(program.replace("consensus.read(timeout=5)", "{}['a defect']"), "utf-8")
+
+    members.start(NAMES[0])
+
+    assert members.processes[NAMES[0]].wait() == 1
+    assert "KeyError: 'a defect'" in capfd.readouterr().err
