@@ -67,3 +67,21 @@ def test_a_subscriber_pauses_after_a_stream_that_ends_without_an_error(run_recip
     }
     run_recipe("streams.md", "Reconnect and resume", changes)
     assert capsys.readouterr().out.count("pause") == 3
+
+
+@pytest.mark.parametrize("code", ["UnknownError", "Internal"])
+def test_a_subscriber_resumes_after_the_error_of_a_proxy(run_recipe, capsys, code):
+    run_recipe("streams.md", "Reconnect and resume", {"Unavailable": code, "uniform(0.5, 1.5)": "uniform(0, 0)"})
+    assert capsys.readouterr().out.endswith("resuming after 2\ngot 3\n")
+
+
+def test_a_queue_loses_no_request_that_comes_after_the_end_of_a_stream(run_recipe, capsys):
+    put = "await outbox.put(Note(text=text))"
+    run_recipe(
+        "streams.md", "Push requests from a queue", {put: f"{put}; await outbox.join(); await asyncio.sleep(0.05)"}
+    )
+    output = capsys.readouterr().out
+    assert output.count("the server has ended the stream") == 3
+    assert [line.split()[0] for line in output.splitlines() if " is note " in line] == [
+        *("Run", "Rest", "Eat", "Read", "Walk", "Cook", "Sleep")
+    ]
