@@ -15,6 +15,7 @@ from orbit_lite.rpc import (
     Unauthenticated,
     Unavailable,
     deadline_scope,
+    rpc_error,
 )
 from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, failure_of, nothing, notify, raising, try_to
 
@@ -29,6 +30,9 @@ NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
         (Unauthenticated("no token"), NO),
         (NotLeader("ask b", leader=NodeId("b")), NO),
         (Unavailable("not now", metadata={"orbit-executed": "no"}), NO),
+        (Unavailable("not now", executed=NO), NO),
+        (LoadShed("not now", executed=NO), NO),
+        (rpc_error(NotFound.code, "no note", executed=NO), NO),
         (PermissionDenied("no receipt", executed=YES), YES),
         (NotLeader("no receipt", executed=MAYBE), MAYBE),
         (NotFound("no receipt", executed=MAYBE), MAYBE),
@@ -36,13 +40,25 @@ NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
     ids=repr,
 )
 async def test_what_a_handler_raises_itself_is_its_own_word(scene, error, executed):
-    mail = await scene.mail(raising(LoadShed("too much mail", metadata={"orbit-executed": "no"})))
+    mail = await scene.mail(raising(LoadShed("too much mail", executed=NO)))
 
     async def work():
         await try_to(notify(mail))
         raise error
 
     assert (await scene.failure(Service(work), retries=False)).executed is executed
+
+
+async def test_executed_counts_more_than_copied_metadata(scene):
+    mail = await scene.mail(raising(LoadShed("too much mail", executed=NO)))
+
+    async def work():
+        try:
+            await notify(mail)
+        except LoadShed as error:
+            raise Unavailable("nothing was booked", metadata=error.metadata, executed=NO) from error
+
+    assert (await scene.failure(Service(work), retries=False)).executed is NO
 
 
 async def test_the_library_never_speaks_for_a_handler(scene):
@@ -57,7 +73,7 @@ async def test_the_library_never_speaks_for_a_handler(scene):
 
 
 async def test_a_handler_of_the_drop_in_may_copy_trailers(scene):
-    mail = await scene.serve(Service(raising(LoadShed("too much mail", metadata={"orbit-executed": "no"})), NOTIFY))
+    mail = await scene.serve(Service(raising(LoadShed("too much mail", executed=NO)), NOTIFY))
     channel = await scene.enter_async_context(grpcio.aio.insecure_channel(mail.removeprefix("http://")))
 
     async def pay(request, context):
