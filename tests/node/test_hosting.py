@@ -1,12 +1,13 @@
-"""A node's pool keeps a bound on the memory of waiting calls."""
+"""A node's pool keeps a bound on the memory of waiting calls, and its server has gauges."""
 
 import asyncio
 import socket
 
 import pytest
 
-from orbit_lite import OrbitNode
+from orbit_lite import Channel, OrbitNode
 from orbit_lite.errors import OverloadedError
+from orbit_lite.rpc import Cardinality
 
 
 async def test_a_call_that_finds_a_long_line_is_refused_at_once(monkeypatch, tmp_path):
@@ -19,3 +20,16 @@ async def test_a_call_that_finds_a_long_line_is_refused_at_once(monkeypatch, tmp
             with pytest.raises(OverloadedError, match="1 calls wait"):
                 await channel.connect()
             first.cancel()
+
+
+async def test_a_node_counts_its_connections_and_running_calls():
+    def gauges():
+        found = {sample.name: sample.value for sample in node.samples()}
+        return found["orbit_server_connections"], found["orbit_server_running_calls"]
+
+    async with OrbitNode(port=0) as node, Channel.from_url(node.url) as channel:
+        assert gauges() == (0, 0)
+        async with channel.request("/grpc.health.v1.Health/Watch", Cardinality.UNARY_STREAM, bytes, bytes) as call:
+            await call.send_message(b"", end=True)
+            await call.recv_message()
+            assert gauges() == (1, 1)
