@@ -144,7 +144,9 @@ def shown(value: object) -> str:
     """Format a value for a message, as TOML and people write it."""
     if isinstance(value, bool):
         return str(value).lower()
-    return repr(quote(SecretUrl(value).shown)) if isinstance(value, str) else quote(SecretUrl(repr(value)).shown)
+    text = SecretUrl(value if isinstance(value, str) else repr(value)).shown
+    text = re.sub(r"(?<![^\s,'\"])([\w.-]+:)(?!//)[^\s/]+@(?![\w+-]+://)", r"\1***@", text)  # USER:PASSWORD@HOST
+    return repr(quote(text)) if isinstance(value, str) else quote(text)
 
 
 def suggestion(word: str, known: Iterable[str]) -> str:

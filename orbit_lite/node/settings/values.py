@@ -12,7 +12,7 @@ from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
 from orbit_lite.model.shards import MAX_SHARDS
-from orbit_lite.rpc import Endpoint
+from orbit_lite.rpc.endpoint import Endpoint, _refuse_user, _shown
 from orbit_lite.rpc.server._binding import is_wildcard
 from orbit_lite.security import JoinToken
 
@@ -59,6 +59,8 @@ def parse_seed(text: str) -> tuple[NodeId, str]:
     If the text has no id, `derived_seed_id` makes a provisional id from the URL.
     """
     id_text, at, url_text = text.rpartition("@")
+    if "://" in id_text:  # a URL with a user name, and no id
+        _refuse_user(text)
     endpoint = Endpoint.parse(url_text)
     if endpoint.path is not None:
         raise ParseError(f"seed {quote(text)!r}: other nodes cannot reach a Unix socket")
@@ -236,7 +238,7 @@ def advertised_url(advertise: str | None, *, bind: str, port: int, hostname: str
     try:
         endpoint = Endpoint.parse(text)
     except ParseError as error:
-        raise ConfigurationError(f"advertise={quote(written)!r}: {error}") from error
+        raise ConfigurationError(f"advertise={_shown(written)!r}: {error}") from error
     if endpoint.host is None or is_wildcard(endpoint.host):
         raise ConfigurationError(
             f"advertise={quote(written)!r}: others cannot call this address; write the name or address that they use"

@@ -48,7 +48,7 @@ class CheckingTransport(Protocol):
     """A transport that knows the form of its addresses."""
 
     def _check_address(self, address: str) -> None:
-        """Raise ParseError if the address has a host name that cannot exist."""
+        """Raise ParseError if the address has a user name, or a host name that cannot exist."""
         ...
 
 

@@ -5,7 +5,8 @@ import traceback
 
 import pytest
 
-from orbit_lite import BalancedChannel, Channel, ConnectionPool, OrbitError, Server, grpcio
+from orbit_lite import BalancedChannel, Channel, ConnectionPool, GrpcRaftTransport, NodeId, OrbitError, Server, grpcio
+from orbit_lite.raft import ChangeRefused
 from orbit_lite.rpc import BlockingChannel
 from tests.laws.passing.scene import NOTIFY, Service, nothing
 
@@ -42,6 +43,11 @@ async def as_server(address):
         await server.start(address)
 
 
+async def in_transport(address):
+    async with GrpcRaftTransport(NodeId("a"), {NodeId("b"): address}):
+        pass
+
+
 def in_drop_in(address):
     with grpcio.insecure_channel(address) as channel:
         call = channel.unary_unary(NOTIFY).future(b"", timeout=5)
@@ -65,6 +71,7 @@ PLACES = {
     "pool": in_pool,
     "BalancedChannel": BalancedChannel,
     "Server": as_server,
+    "GrpcRaftTransport": in_transport,
     "drop-in": in_drop_in,
     "aio": in_aio,
     "drop-in's server": lambda address: grpcio.server(None).add_insecure_port(address),
@@ -80,6 +87,15 @@ async def test_an_address_with_a_user_is_refused_and_not_shown(caplog, place):
                 await made
         shown = "".join([*traceback.format_exception(raised.value), repr(raised.value), caplog.text])
         assert not any(part in shown for part in PARTS), address
+
+
+async def test_no_such_address_reaches_the_log_of_raft(scene):
+    (member,) = await scene.members(["lonely"])
+    for address in ADDRESSES:
+        for change in member.add_node(NodeId("b"), address), member.move_node(member.node_id, address):
+            with pytest.raises(ChangeRefused, match="has a user name") as raised:
+                await change
+            assert not any(part in str(raised.value) for part in PARTS), address
 
 
 async def test_neither_the_remote_caller_nor_the_log_gets_the_password(scene, caplog):
