@@ -55,7 +55,7 @@ class Place:
         self._take_steps = take_steps
         self._read_on = read_on
 
-    def due_events(self, events: list[Event], size: int, now: float) -> list[Event]:
+    def due_events(self, events: list[Event], size: int) -> list[Event]:
         """Return the events to handle now, of those that were just parsed from `size` bytes. Hold the others."""
         ticket, h2 = self._ticket, self._reader.connection
         if ticket.is_visited:
@@ -65,7 +65,7 @@ class Place:
         transport = self._connection.outbox.transport
         if transport is None or (ticket.held is None and not self._join(events)):
             return events
-        ticket.hold(events, size, now, self._reader)
+        ticket.hold(events, size, self._connection.last_received, self._reader)
         if not ticket.may_read_on(h2):
             transport.pause_reading()
         return []

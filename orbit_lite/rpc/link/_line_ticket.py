@@ -81,13 +81,18 @@ class Ticket:
         first = next(_opened_ids(self.held or ()), None)
         return None if first is None else max(0, first - 2)
 
-    def hold(self, events: list[Event], size: int, now: float, reader: FrameReader) -> None:
-        """Keep the events that `reader` has just parsed from `size` bytes. The connection is then in line."""
+    def hold(self, events: list[Event], size: int, read_at: float, reader: FrameReader) -> None:
+        """Keep the events that `reader` has just parsed. The connection is then in line.
+
+        Args:
+            size: the new bytes. It is 0 for frames that the parser had postponed.
+            read_at: when the events' bytes were read from the socket.
+        """
         if self.held is None:
             self.held = []
         self.held += events
         self.size += size
-        self.arrivals.update(dict.fromkeys(_opened_ids(events), now))
+        self.arrivals.update(dict.fromkeys(_opened_ids(events), read_at))
         open_streams = reader.connection.streams
         self.arrivals = {stream_id: at for stream_id, at in self.arrivals.items() if stream_id in open_streams}
         self.has_lone_call = len(self.arrivals) <= 1 and not reader.has_more
