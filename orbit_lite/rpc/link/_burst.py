@@ -15,8 +15,8 @@ from weakref import WeakKeyDictionary
 
 #: Most messages of a burst.
 BURST = 48
-#: Messages before a stream first reads the clock. A unary call needs no more.
-UNTIMED = 3
+#: Messages after which a new stream first looks how long they have taken.
+FIRST = 4
 #: Seconds that a burst may always last.
 BURST_TIME = 0.002
 
@@ -26,31 +26,32 @@ _time_in_bursts: WeakKeyDictionary[asyncio.AbstractEventLoop, float] = WeakKeyDi
 
 
 class Burst:
-    """Times the bursts of one stream."""
+    """Times the bursts of one stream. The first burst begins now, and is granted `FIRST` messages."""
 
-    __slots__ = ("_began", "_cost", "_limit", "_loop", "_size")
+    __slots__ = ("_began", "_cost", "_is_watched", "_limit", "_loop", "_size")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._size = 0  # the messages that the current burst was granted
+        self._size = FIRST  # the messages that the current burst was granted
         self._cost = 0.0  # the seconds for each of them; 0 if that is unknown
         self._limit = BURST_TIME
-        self._began: float | None = None  # None once other tasks have run, since their time would count
+        self._began: float | None = perf_counter()  # None once other tasks have run, since their time would count
+        self._is_watched = False  # whether it notices those tasks. That costs too much for a short stream
 
     def extend(self) -> int:
         """Return how many further messages may follow those that were granted. At 0, await `pause`."""
         size = self._size
         if self._began is None:
             self._cost = 0.0
-            if size == BURST:
-                return 0
-            return self._begin(min(4 * size or 1, BURST))
+            return 0 if size == BURST else self._begin(min(8 * size, BURST))
         self._cost = (perf_counter() - self._began) / size
         fitting = self._fitting(self._cost)
-        if fitting < 2 * size:
-            return 0
-        self._size = fitting
-        return fitting - size
+        if fitting >= 2 * size:
+            self._size = fitting
+            return fitting - size
+        if size == FIRST and not self._is_watched:  # the first messages may only have waited
+            return self._begin(1)
+        return 0
 
     async def pause(self) -> int:
         """Let the other tasks take a turn, and return the number of messages of the next burst."""
@@ -68,6 +69,7 @@ class Burst:
 
     def _begin(self, size: int) -> int:
         self._size = size
+        self._is_watched = True
         self._began = perf_counter()
         self._loop.call_soon(self._interrupt)
         return size

@@ -54,7 +54,7 @@ async def test_a_burst_lasts_two_milliseconds_or_as_long_as_the_other_tasks(
     _, stream, _ = await opened(pair)
     await work.beside([work.send(stream, "stream", 300, message_time)], other_time)
     first, _, *later = work.bursts("stream")
-    assert first <= burst + _burst.UNTIMED + 1
+    assert first <= burst + _burst.FIRST + 1
     assert set(later) == {burst}
 
 
