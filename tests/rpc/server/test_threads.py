@@ -24,6 +24,7 @@ from orbit_lite.rpc import (
     Deadline,
     DeadlineExceeded,
     NotFound,
+    ResourceExhausted,
     Server,
     ServerConfig,
     UnknownError,
@@ -414,6 +415,46 @@ async def test_requests_and_replies_alternate_and_a_broken_stream_does_not_look_
         await until(lambda: len(endings) == 2)
     assert endings == ["reading", "cancelled"]
     assert "handler failed" not in caplog.text
+
+
+@pytest.mark.parametrize("size", [0, 10, 70_000])
+async def test_a_thread_takes_only_the_requests_that_it_reads_and_keeps_their_order(size):
+    requests = [bytes([number]) * size for number in range(30)]
+
+    @in_thread
+    def two_at_a_time(call):
+        for _ in range(5):
+            yield next(call) + next(call)
+
+    async def handler(call):
+        read = []
+        async for pair in two_at_a_time(call):
+            read += [pair, await anext(call)]
+        await call.send_message(b"".join(read + [request async for request in call]))
+
+    kind = Cardinality.STREAM_UNARY
+    async with (
+        serving(SimpleNamespace(__mapping__=lambda: {PATH: Handler(handler, kind, bytes, bytes)})) as (_, channel),
+        channel.request(PATH, kind, bytes, bytes) as call,
+    ):
+        await call.send_all(requests)
+        assert await call.recv_message() == b"".join(requests)
+
+
+async def test_a_thread_gets_the_requests_before_one_that_is_too_large():
+    read = []
+
+    def handler(requests):
+        for request in requests:
+            read.append(request)  # noqa: PERF402  # the iterator raises
+
+    kind = Cardinality.STREAM_UNARY
+    async with serving(service(handler, kind), max_message_size=2000) as (_, channel):
+        with pytest.raises(ResourceExhausted):  # noqa: PT012  # either step may raise
+            async with channel.request(PATH, kind, bytes, bytes) as call:
+                await call.send_all([b"a", b"b", b"c", bytes(3000), b"d"])
+                await call.recv_message()
+    assert read == [b"a", b"b", b"c"]
 
 
 @pytest.mark.parametrize("replies", [None, [b"a", b"b"]])
