@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from orbit_lite._runtime.internals import enter_task, leave_task, running_loop, set_running_loop
-from orbit_lite.background._threads import is_exiting
+from orbit_lite.background import is_exiting
 
 #: For each greenlet with a loop, the arguments of `_swap`: its own state while it waits, the others' while it runs.
 _put_aside: dict[object, tuple[Any, ...]] = {}

@@ -29,7 +29,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_chec
 from unittest.mock import patch
 
 from orbit_lite._runtime.internals import next_timer, set_clock_resolution
-from orbit_lite.background._threads import has_working_threads
+from orbit_lite.background import has_working_threads
 from orbit_lite.testing._threads import POLL, NewThreads
 
 __all__ = ["Deadlock", "Stage", "VirtualTimeLoop", "run", "virtual_time"]

@@ -31,8 +31,7 @@ from orbit_lite._client.blocking import BlockingClient, blocking_client
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorSystem, render_arguments
-from orbit_lite.background import start_thread
-from orbit_lite.background._threads import has_working_threads
+from orbit_lite.background import has_working_threads, start_thread
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.model._updates import Topic, Update

@@ -8,7 +8,7 @@ pace    delays jobs that compute, so that the event loop gets the GIL
 
 from orbit_lite._actors.threads.job import Job, Lane, NotBegun, StepJobs, current_job, current_step, still_waiting
 from orbit_lite._actors.threads.pool import Threads
-from orbit_lite.background._threads import has_working_threads
+from orbit_lite.background import has_working_threads
 
 __all__ = [
     "Job",

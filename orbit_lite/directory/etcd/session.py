@@ -16,7 +16,7 @@ import random
 import time
 from collections.abc import Callable, Sequence
 
-from orbit_lite.background._gil import gil_problem
+from orbit_lite.background import gil_problem
 from orbit_lite.backoff import Backoff
 from orbit_lite.directory.documents import check_lease
 from orbit_lite.directory.etcd.assignment import assign
