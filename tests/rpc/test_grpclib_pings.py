@@ -1,6 +1,7 @@
 """With grpclib's `Configuration`, we ping no more often than grpclib does. Both run in virtual time."""
 
 import asyncio
+from contextlib import suppress
 from itertools import pairwise
 from types import SimpleNamespace
 
@@ -16,6 +17,7 @@ from grpclib.exceptions import StreamTerminatedError
 from orbit_lite import rpc
 from orbit_lite.testing.clock import run
 from tests.rpc.conftest import PATH, Service
+from tests.rpc.test_grpclib import echo_once
 from tests.rpc.virtual import Pipe, route_to
 
 DURATION = 1490.0
@@ -125,7 +127,8 @@ def test_a_quiet_call_notices_a_frozen_server_after_the_time_and_the_timeout(lib
         began = asyncio.get_running_loop().time()
         return await converse(library, "client", config, "a quiet call", freezes_at=5) - began
 
-    assert run(time_to_notice()) == pytest.approx(15 + 7, abs=0.1)
+    silent_from = 2 if library == "ours" else 0  # the server acknowledges the SETTINGS that test an unanswered call
+    assert run(time_to_notice()) == pytest.approx(silent_from + 15 + 7, abs=0.1)
 
 
 def test_a_configuration_without_a_time_leaves_a_channel_its_default_keep_alive():
@@ -135,3 +138,21 @@ def test_a_configuration_without_a_time_leaves_a_channel_its_default_keep_alive(
 def test_a_server_takes_the_timeout_without_a_time():
     config = rpc.Server([], config=Configuration(_keepalive_timeout=3)).config
     assert (config.keep_alive_interval, config.keep_alive_timeout) == (7200, 3)
+
+
+@pytest.mark.parametrize("interval", [10, 300, None])
+def test_new_calls_soon_leave_a_connection_that_the_network_has_forgotten(pings, interval):
+    async def count_failures():
+        ends = route_to(grpclib.server.Server([Service(echo_once, Cardinality.UNARY_UNARY)])._protocol_factory)
+        async with rpc.Channel("127.0.0.1", 1, config=Configuration(_keepalive_time=interval)) as channel:
+            await channel.unary_unary(PATH, StringValue("x"), StringValue)
+            await asyncio.sleep(2)
+            ends[0].other.pause_reading()
+            for failures in range(20):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(channel.unary_unary(PATH, StringValue("x"), StringValue), 2.5)
+                    return failures
+        return None
+
+    assert run(count_failures()) == 2
+    assert pings == []

@@ -20,6 +20,10 @@ class PingLimits(NamedTuple):
     without_calls: bool
 
 
+#: A client with these limits still tests its connection when a call gets no answer, but never by a PING.
+NO_PINGS = PingLimits(pause=0.0, most=0, without_calls=False)
+
+
 class PingCount:
     """Counts one connection's PINGs against its limits.
 
@@ -36,7 +40,8 @@ class PingCount:
 
     def allowed_at(self, frames_sent: int) -> float:
         """Return the time from which a PING is allowed. It is infinite if DATA must be sent first."""
-        if frames_sent == self._frames_sent and self._count >= self.limits.most:
+        count = self._count if frames_sent == self._frames_sent else 0
+        if count >= self.limits.most:
             return math.inf
         return self._last + self.limits.pause
 
