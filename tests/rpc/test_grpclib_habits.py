@@ -266,3 +266,26 @@ async def test_a_silent_server_is_a_timeout_if_the_deadline_comes_before_connect
         async with client.Channel(*silent.getsockname()) as channel:
             with pytest.raises(TimeoutError):
                 await say(channel, timeout=0.05)
+
+
+@pytest.mark.parametrize("server", [grpclib.server, rpc], ids=["grpclib", "ours"])
+async def test_no_listener_hears_of_an_end_if_the_connection_ends_during_the_first_listener(server):
+    async def authenticate(event):
+        tasks.append(asyncio.current_task())
+        began.set()
+        await asyncio.Event().wait()
+
+    async def note(event):
+        heard.append(event.status)
+
+    heard, tasks, began = [], [], asyncio.Event()
+    async with connected(Service(echo_once, Cardinality.UNARY_UNARY), grpclib.client, server) as (channel, serving):
+        events.listen(serving, events.RecvRequest, authenticate)
+        events.listen(serving, events.SendTrailingMetadata, note)
+        with suppress(StreamTerminatedError):
+            async with channel.request(PATH, Cardinality.UNARY_UNARY, StringValue, StringValue) as stream:
+                await stream.send_message(StringValue("x"), end=True)
+                await began.wait()
+                channel.close()
+                await asyncio.wait(tasks)
+    assert heard == []
