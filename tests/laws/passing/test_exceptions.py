@@ -263,3 +263,14 @@ async def test_a_thousand_failures_log_few_lines(scene, caplog):
     await asyncio.gather(*[try_to(channel.unary_unary(PAY, b"", bytes)) for _ in range(1000)])
     windows = 1 + (loop.time() - began) // 10
     assert 1 <= sum(PAY in line for line in caplog.messages) <= 10 * windows
+
+
+@pytest.mark.parametrize("first", ["propose", "read"])
+async def test_a_refusal_that_the_handler_has_caught_is_no_work(scene, first):
+    stopped = await scene.stopped_member()
+
+    async def work():
+        await try_to(stopped.read() if first == "read" else stopped.propose("total", b"1"))
+        await stopped.propose("total", b"1")
+
+    assert (await scene.failure(Service(work), retries=False)).executed is NO
