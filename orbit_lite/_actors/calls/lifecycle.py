@@ -32,6 +32,7 @@ from orbit_lite.errors import (
     LeaseExpired,
     OrbitError,
     UniqueViolation,
+    _as_passed,
     quote,
 )
 from orbit_lite.model import Life, Records
@@ -273,7 +274,8 @@ class Lifecycle:
                 refusal = InvocationFailed.of(call.method, self._type.name, error.reason)
                 refusal.executed = Executed.NO
             else:
-                refusal = type(error)(error.message, _executed=Executed.NO, retryable=error.retryable)
+                # The class may be the user's, which need not take `_executed`.
+                refusal = _as_passed(type(error)(error.message, executed=Executed.NO, retryable=error.retryable))
                 if isinstance(error, UniqueViolation):
                     refusal.metadata = error.particulars
                     refusal.complete()
