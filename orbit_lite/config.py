@@ -145,7 +145,8 @@ def shown(value: object) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     text = SecretUrl(value if isinstance(value, str) else repr(value)).shown
-    text = re.sub(r"(?<![^\s,'\"])([\w.-]+:)(?!//)[^\s/]+@(?![\w+-]+://)", r"\1***@", text)  # USER:PASSWORD@HOST
+    start = r"(?:(?<![^\s,'\"])|(?<=:///))"  # of an item in a list, or behind a resolver's name
+    text = re.sub(start + r"([\w.-]+:)(?!//)[^\s/]+@(?![\w+-]+://)", r"\1***@", text)  # USER:PASSWORD@HOST
     return repr(quote(text)) if isinstance(value, str) else quote(text)
 
 

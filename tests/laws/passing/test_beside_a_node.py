@@ -34,6 +34,7 @@ async def test_not_leader_after_a_call_of_an_actor_means_maybe(scene, where):
         {"advertise": "ann:sesame@10.0.0.1:1"},
         {"join": ["http://ann:sesame@10.0.0.1:1"]},
         {"join": ["ann:sesame@10.0.0.1:1"]},
+        {"join": ["dns:///ann:sesame@10.0.0.1:1"]},
         {"seed_nodes": ["http://ann:sesame@10.0.0.1:1"]},
     ],
     ids=str,
