@@ -63,10 +63,11 @@ def ladder(run: Run) -> Iterator[Step]:
         yield f"{SCENARIO}: {rung}", partial(measure, run, rung, folder.name)
 
 
-def prepare(folder: Path) -> None:
-    (folder / "shop.proto").write_text(SCHEMA, encoding="utf-8")
+def prepare(folder: Path, name: str = "shop.proto", schema: str = SCHEMA) -> None:
+    """Generate both libraries' modules for a schema, and issue certificates."""
+    (folder / name).write_text(schema, encoding="utf-8")
     for command in GENERATORS:
-        subprocess.check_output([sys.executable, "-m", *command.split(), "shop.proto"], cwd=folder)
+        subprocess.check_output([sys.executable, "-m", *command.split(), name], cwd=folder)
     tls.issue(folder)
 
 
