@@ -246,6 +246,14 @@ def test_in_a_pause_an_attempt_shares_the_time_with_its_retry(
     assert call.attempt_limit(remaining, is_paused=True) == limit
 
 
+@pytest.mark.parametrize(("remaining", "limit"), [(15.0, 10.0), (10.5, None)])
+def test_in_a_pause_the_time_that_earlier_attempts_took_shortens_no_attempt(remaining, limit):
+    policy = RetryPolicy(TransportConfig(attempt_timeout=2.0, retry_backoff_initial=1.0), RetryConfig())
+    call = Retries(policy, None, RetryBudget(policy.config), idempotent=True)
+    assert call.attempt_limit(21.0) == 2.0
+    assert call.attempt_limit(remaining, is_paused=True) == limit
+
+
 @pytest.mark.parametrize(
     ("error", "is_retried"),
     [(rpc_error(Status.DEADLINE_EXCEEDED, "late"), True), (ConnectError("later"), True), (Unavailable("no"), False)],

@@ -10,7 +10,7 @@ the latest latency instead would not end the overload of calls that have many re
 Behind a proxy, a retry may meet the frozen server again. But other retries are then quick, and each of them shows that
 the limit helps. So a quick retry ends the pause.
 
-During the pause, an attempt gets half of its call's remaining time: see `Retries.attempt_limit`.
+During the pause, an attempt gets half of its call's timeout: see `Retries.attempt_limit`.
 """
 
 from __future__ import annotations
