@@ -503,7 +503,7 @@ def test_close_ends_the_calls_of_other_threads(port: int, echo: Echo, method: st
     assert echo.waiting.wait(PATIENCE)
     channel.close()
     thread.join(PATIENCE)
-    assert [type(error) for error in errors] == [Cancelled]
+    assert [isinstance(error, Cancelled) for error in errors] == [True]
 
 
 async def test_a_coroutine_is_told_to_use_the_other_channel(port: int) -> None:
