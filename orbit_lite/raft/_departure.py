@@ -1,7 +1,7 @@
 """How a member leaves without costing the cluster an election timeout: at its server's drain, and at its stop.
 
 A draining member has closed its port, so it should not lead. It ends its `while_leading` work, hands over, refuses to
-take over, and campaigns late. It still leads if no other member can, because its running calls need a leader.
+take over, and campaigns late. It leads and works on if no other member can, because its running calls need that.
 `core._departure` has the rules on terms, and this module has the timing.
 """
 
@@ -104,7 +104,7 @@ class Departure:
                 self._draining.cancel()
             self._core._set_draining(True, driver.now())
             driver.begin_stop()
-            self._stopping = driver.spawn(self._hand_over())
+            self._stopping = driver.spawn(self._end_work_and_hand_over())
             self._stopping.add_done_callback(lambda _: driver.halt())
         if self._stopping is not None:
             try:
@@ -120,16 +120,25 @@ class Departure:
     async def _keep_handing_over(self) -> None:
         """Hand over whenever this node leads: a member that restarts during the drain cannot forward to it."""
         driver = self._driver
+        failed_in_term = 0
         while driver.is_running:
             if self._may_lead():
+                if self._core.term != failed_in_term:  # else each try would cancel the work again
+                    await driver.work_calls.end()
                 await self._hand_over()
+                if self._core.role is Role.LEADER:  # the running calls may wait for the leader's work
+                    failed_in_term = self._core.term
+                    driver.work_calls.resume()
             self._has_tried.set()
             await driver.changes.wait(min(self._core.config.election_timeout_min, _RETRY))
+
+    async def _end_work_and_hand_over(self) -> None:
+        await self._driver.work_calls.end()
+        await self._hand_over()
 
     async def _hand_over(self) -> None:
         """Try once to let another voter lead. A leader that finds no successor leads on."""
         driver, core = self._driver, self._core
-        await driver.work_calls.end()
         deadline = self._deadline()
         while self._awaits_votes() and driver.now() < deadline:
             await driver.changes.wait(_POLL)

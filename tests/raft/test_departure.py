@@ -454,7 +454,7 @@ async def test_a_lone_voter_works_on_during_its_drain_and_stops_at_once():
 
 
 @virtual_time
-async def test_work_begins_again_when_a_drain_without_a_successor_is_called_off():
+async def test_a_draining_leader_without_a_successor_works_on():
     async with cluster() as (_, leader, *followers):
         work = Shifts(0)
         working = asyncio.create_task(leader.while_leading(work))
@@ -462,12 +462,11 @@ async def test_work_begins_again_when_a_drain_without_a_successor_is_called_off(
             await asyncio.sleep(0.1)
             await drain(node)
         await asyncio.sleep(5)
-        assert work.events == ["begins", "ends"]
+        assert work.events == ["begins", "ends", "begins"], "the running calls may wait for that work"
 
-        leader._ports.opened(object())
-        await asyncio.sleep(0.1)
+        await leader.stop()
 
-        assert work.events == ["begins", "ends", "begins"]
+        assert work.events == ["begins", "ends", "begins", "ends"]
     await working
 
 
