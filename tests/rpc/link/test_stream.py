@@ -311,7 +311,7 @@ async def test_after_release_nobody_is_told_of_a_failure(pair: MakePair) -> None
     assert told == []
 
 
-@pytest.mark.parametrize(("seconds_left", "sends_ping"), [(30, True), (0, False)])
+@pytest.mark.parametrize(("seconds_left", "sends_ping"), [(30, True), (0.0009, False), (0, False)])
 async def test_a_draining_server_asks_for_a_receipt_only_within_its_grace(pair, seconds_left, sends_ping):
     """If nginx reads a PING together with the connection's end, it resets the streams that have just ended."""
     joined, _, _ = await opened(pair)
