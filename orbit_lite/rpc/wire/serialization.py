@@ -72,9 +72,9 @@ def encode_now(message: object, message_type: type) -> object:
 
 def copy_of(message: object) -> object:
     """Return a deep copy of a message. Return any other object, and a message that cannot be encoded, as it is."""
-    if not hasattr(message, "FromString"):
-        return message
     message_type: type = type(message)
+    if not hasattr(message_type, "FromString"):
+        return message
     try:
         return decoder(message_type)(encode(message, message_type))
     except SerializationError:

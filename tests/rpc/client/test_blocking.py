@@ -246,6 +246,18 @@ def test_a_stubs_own_timeout_and_metadata_count(channel: BlockingChannel) -> Non
         channel.stub(EchoStub, timeout=0.02).say(StringValue("wait"))
 
 
+def test_a_stream_takes_a_mapping_of_any_class_as_its_metadata(channel):
+    class Attributes(dict):
+        __getattr__ = dict.__getitem__
+
+    assert list(channel.stub(EchoStub).chat(words("a"), metadata=Attributes(key="value")))
+
+
+def test_a_download_refuses_a_class_in_place_of_its_request(channel):
+    with pytest.raises(OrbitError, match="not the class"):
+        list(channel.stub(EchoStub).count(StringValue))
+
+
 def test_a_stub_has_the_methods_of_the_generated_one_and_no_others(channel: BlockingChannel) -> None:
     stub = channel.stub(EchoStub)
     assert {"say", "count", "join", "chat"} <= set(dir(stub))
