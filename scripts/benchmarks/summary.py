@@ -23,13 +23,14 @@ from benchmarks.network import (
     messages,
     plain_http,
     pythons,
+    streams,
     telemetry,
     threads,
     tls,
 )
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
-from benchmarks.targets import against, times
+from benchmarks.targets import against, faster, times
 
 #: The name of the table of CPU against size.
 COSTS = "costs"
@@ -85,6 +86,16 @@ TABLES = {
         _ratio(f"{case} ÷ {peer}", headline.SCENARIO, case, peer) for case, peer in headline.RATIOS
     ),
     ladder.SCENARIO: tuple(Figure(case, ladder.SCENARIO, case, "cpu_us") for case in ladder.RUNGS.values()),
+    streams.SCENARIO: tuple(
+        Figure(
+            row.ratio,
+            streams.SCENARIO,
+            row.text,
+            row.metric,
+            quotient=faster(streams.SCENARIO, row.text, row.metric, row.peer),
+        )
+        for row in streams.ROWS
+    ),
     pythons.SCENARIO: tuple(Figure(case, pythons.SCENARIO, case, "cpu_us") for case in pythons.CASES),
     "start": tuple(
         Figure(

@@ -61,6 +61,12 @@ class Row(NamedTuple):
     peer: str = REFERENCE
     metric: str = "cpu_us"
 
+    @property
+    def ratio(self) -> str:
+        """The name of the peer's cost divided by ours."""
+        rate = {"cpu_us": "{} per CPU second", "p50_us": "speed of {}", "kb": "{} per MB of memory"}[self.metric]
+        return f"{rate.format(self.text)} ÷ {self.peer}"
+
 
 ROWS = (
     Row("paced replies", "paced", 100),
