@@ -88,6 +88,12 @@ class _Line:
     def shard_for(self, _: object) -> _Line:
         return self
 
+    def _report_quiet_to(self, _: object) -> None:
+        """Do nothing, since simulated calls have no connection that could fall silent."""
+
+    def _take_metadata_from(self, _: object) -> None:
+        """Do nothing, since simulated calls have no metadata."""
+
     def _renew_metadata(self) -> None:
         """Do nothing. A real pool recomputes the metadata of its calls here, but simulated calls have none."""
 
