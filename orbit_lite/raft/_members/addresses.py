@@ -52,6 +52,12 @@ class CheckingTransport(Protocol):
         ...
 
 
+def check_host_name(links: object, address: str) -> None:
+    """Raise ParseError if the transport `links` knows that the address has a host name that cannot exist."""
+    if isinstance(links, CheckingTransport):
+        links._check_address(address)
+
+
 async def override_address(
     table: AddressTable,
     node_id: NodeId,
