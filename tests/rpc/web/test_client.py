@@ -169,7 +169,7 @@ async def test_closing_ends_running_and_waiting_calls_and_all_sockets(shop, host
     await asyncio.sleep(0)
     channel.close()
     errors = await asyncio.gather(running, waiting, return_exceptions=True)
-    assert [type(error) for error in errors] == [Cancelled, ConnectError]
+    assert list(map(isinstance, errors, [Cancelled, ConnectError])) == [True, True]
     await until(lambda: not host.connections)
 
 
