@@ -5,6 +5,7 @@ import importlib.util
 import itertools
 import linecache
 import logging
+import os
 import re
 import runpy
 import shutil
@@ -18,7 +19,6 @@ from types import SimpleNamespace
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_lite._generator import protoc
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc import Channel, Internal, Server, ServerApp, ServerConfig, Unauthenticated, in_thread
 from orbit_lite.testing import check_services
@@ -27,6 +27,7 @@ from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthChe
 pytestmark = pytest.mark.pypy
 
 HERE = Path(__file__).parent
+ROOT = HERE.parents[2]
 #: The class in carts.py → the start of its finding, and the number of calls that it needs.
 FAULTS = {
     "UnsetMessage": ("AttributeError", 2),
@@ -43,13 +44,26 @@ FAULTS = {
 SLOW = [pytest.mark.slow, pytest.mark.same_everywhere]
 
 
-@pytest.fixture(scope="module")
-def carts(tmp_path_factory):
+def generate(name, folder):
+    """Generate NAME.proto into the package NAME_proto, by the checkout: the network wheel has no generator."""
     if not (shutil.which("protoc") or importlib.util.find_spec("grpc_tools")):
         pytest.skip("protoc is not installed")
+    program = f"""if True:
+        from pathlib import Path
+        from orbit_lite._generator import protoc
+
+        generated = protoc.generate(["{name}.proto"], include=[Path({str(HERE)!r})], nullable=True)
+        for path, content in generated.files.items():
+            protoc.write(Path("{name}_proto", path), content)
+    """
+    checkout = {"PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'gen'}"}
+    subprocess.run([sys.executable, "-c", program], cwd=folder, env=os.environ | checkout, check=True)
+
+
+@pytest.fixture(scope="module")
+def carts(tmp_path_factory):
     folder = tmp_path_factory.mktemp("carts")
-    for path, content in protoc.generate(["carts.proto"], include=[HERE], nullable=True).files.items():
-        protoc.write(folder / "carts_proto" / path, content)
+    generate("carts", folder)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(folder)
         return runpy.run_path(str(HERE / "carts.py"))

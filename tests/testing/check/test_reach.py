@@ -1,10 +1,9 @@
 """`check_services` gets behind a service's look-ups: known messages, variations and masks."""
 
-import importlib.util
+import importlib
 import linecache
 import re
 import runpy
-import shutil
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -13,11 +12,10 @@ from types import SimpleNamespace
 import betterproto
 import pytest
 
-from orbit_lite._generator import protoc
 from orbit_lite.rpc import AlreadyExists, NotFound
 from orbit_lite.testing import check_services
 from orbit_proto.grpc.health.v1 import HealthCheckRequest
-from tests.testing.check.test_check_services import error_of_pasted, finding_of, service_of
+from tests.testing.check.test_check_services import error_of_pasted, finding_of, generate, service_of
 
 HERE = Path(__file__).parent
 FAULTS = set(re.findall(r'"(\w+)" in self.faults', (HERE / "library.py").read_text(encoding="utf-8")))
@@ -26,11 +24,8 @@ TEXTS = {"", "'", "\0", "a" * 300}
 
 @pytest.fixture(scope="module")
 def api(tmp_path_factory):
-    if not (shutil.which("protoc") or importlib.util.find_spec("grpc_tools")):
-        pytest.skip("protoc is not installed")
     folder = tmp_path_factory.mktemp("library")
-    for path, content in protoc.generate(["library.proto"], include=[HERE], nullable=True).files.items():
-        protoc.write(folder / "library_proto" / path, content)
+    generate("library", folder)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(folder)
         names = runpy.run_path(str(HERE / "library.py"))
