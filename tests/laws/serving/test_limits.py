@@ -7,6 +7,7 @@ Each test names its settings by `@limit`. The table in the reference decides whi
 
 import asyncio
 import dataclasses
+import random
 import re
 import select
 import ssl
@@ -343,12 +344,14 @@ async def test_the_cleanup_of_a_cancelled_handler_has_its_grace(served, begin):
 async def test_an_overloaded_server_sheds_calls(served, caller):
     async def call_until_shed():
         while not shed:
+            # Calls over HTTP/1.1 that move in lockstep start in one turn of the server's loop, so it sees no wait.
+            await asyncio.sleep(pauses.uniform(0, 0.3))
             try:
                 await channel.unary_unary("/laws.Probe/UNARY_UNARY", Note(), Note, metadata={"block": "0.005"})
             except OrbitError as error:
                 shed.append(error)
 
-    shed = []
+    shed, pauses = [], random.Random(0)
     url = f"http://127.0.0.1:{served.port}" if caller == "native" else f"grpc-web+http://127.0.0.1:{served.http_port}"
     async with asyncio.timeout(PATIENCE / 2), Channel.from_url(url) as channel:
         await asyncio.gather(*[call_until_shed() for _ in range(100)])
