@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus
 from orbit_lite.cli.main import main
-from orbit_lite.rpc import Server, ServerApp
+from orbit_lite.rpc import Channel, Server, ServerApp
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import check_services
 from tests.docs.test_pages import _BLOCK, NEEDS, PAGES, ROOT
@@ -85,6 +85,9 @@ async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, upstream,
         async with GrpcRaftTransport(me, {}) as transport, consensus:
             await consensus.start(transport)
             await check_services([names["Greeter"](consensus)], **options)
+    elif page.name == "errors.md" and "Gateway" in names:
+        async with Channel("127.0.0.1", upstream.port) as archive:
+            await check_services([names["Gateway"](names["NotesStub"](archive))], **options)
     else:
         await check_services(app if isinstance(app, ServerApp) else [names[SERVICE.search(code)[1]]()], **options)
 
