@@ -336,7 +336,7 @@ async def _serve(main: Main, worker: Worker, control: _ConnectionBase[bytes, byt
         try:
             control.recv_bytes()
             is_orphan = False
-        except (EOFError, OSError):
+        except (EOFError, OSError, TypeError):  # TypeError: the ending worker has closed the pipe during this read
             is_orphan = True
         with suppress(RuntimeError):  # the loop has ended
             loop.call_soon_threadsafe(stop)

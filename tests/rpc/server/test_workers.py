@@ -374,3 +374,44 @@ with signals.surviving_hang_up():
         time.sleep(0.1)
 """
     assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == -signal.SIGHUP
+
+
+# A worker that ends closes its pipe, while another thread may be at any line of its read.
+CLOSED_DURING_READ = """
+import multiprocessing, os, socket, sys, threading
+from orbit_lite.rpc.server.workers import Worker, _run_main
+
+parent, control = multiprocessing.Pipe()
+lines_left = int(sys.argv[1])
+is_closed = threading.Event()
+
+def trace(frame, event, argument):
+    global lines_left
+    if event == "line" and frame.f_globals["__name__"] == "multiprocessing.connection":
+        lines_left -= 1
+        if lines_left == 0:
+            control.close()
+            is_closed.set()
+    return trace
+
+async def main(worker):
+    await worker.stopping()
+
+def fail(error):
+    os.write(2, repr(error.exc_value).encode())
+    os._exit(2)
+
+parent.send_bytes(b"stop")
+threading.excepthook = fail
+threading.settrace(trace)
+with socket.create_server(("127.0.0.1", 0)) as sock:
+    _run_main(main, 60, Worker(0, sock), control)
+assert is_closed.is_set()
+"""
+
+
+@pytest.mark.parametrize("line", [1, 6, 12, 18])
+def test_a_pipe_that_closes_during_its_read_prints_no_traceback(line):
+    command = [sys.executable, "-c", CLOSED_DURING_READ, str(line)]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
