@@ -84,7 +84,15 @@ def test_a_patched_constructor_is_left_to_the_loop(loop, monkeypatch):
 @pytest.mark.skipif(sys.implementation.name != "pypy" or not FAST, reason="a fast path for PyPy's collector")
 class TestGarbage:
     def survives(self, make):
-        """Return the bytes of each dropped object that only a major collection frees."""
+        """Return the bytes of each dropped object that only a major collection frees.
+
+        The collector counts the whole process. The JIT and other threads only add to that, so the lowest round counts.
+        """
+        rounds = [self.one_round(make) for _ in range(5)]
+        print("bytes for each object:", rounds)
+        return min(rounds)
+
+    def one_round(self, make):
         gc.collect()
         gc.disable()  # minor collections go on
         try:
