@@ -29,6 +29,7 @@ RELEASED: Mapping[str, Mapping[str, int]] = {
     "0.11.0": {"entries": 5, "log": 3, "records": 2, "schema": 2, "ids": 2, "stamps": 3, "steps": 5},
     "0.12.0": {"entries": 5, "log": 3, "records": 2, "schema": 2, "ids": 2, "stamps": 3, "steps": 5},
     "0.13.0": {"entries": 5, "log": 3, "records": 2, "schema": 2, "ids": 2, "stamps": 3, "steps": 5},
+    "0.14.0": {"entries": 5, "log": 3, "records": 2, "schema": 2, "ids": 2, "stamps": 3, "steps": 5},
 }
 
 #: The tag of a member that finds the receipts of steps. Release 0.2.0 would run such a step again.
@@ -39,7 +40,8 @@ RECEIPTS_TAG = "orbit-lite.receipts"
 #: 4: delayed runs, which release 0.4.0 could start early.
 #: 5: steps that outlive their node's lease, which release 0.5.0 would begin again while they run; and the dormant
 #:    recoveries of running runs, which it would never fire.
-STEPS_VERSION = 5
+#: 6: the records by which a node tells a true repeat, and saved data that its code does not fit.
+STEPS_VERSION = 6
 STEPS_TAG = "orbit-lite.steps"
 #: The tag with a member's membership token, which calls to that member carry to show their cluster or process.
 MEMBERSHIP_TAG = "orbit-lite.mark"

@@ -31,6 +31,7 @@ VERSIONS = {
     "26cf040a": "0.11.0",
     "872f43c7": "0.12.0",
     "eadc911f": "0.13.0",
+    "eeebc692": "0.14.0",
 }
 RELEASES = tuple(VERSIONS)
 
