@@ -53,15 +53,12 @@ def paths(names: str) -> str:
 
 
 # Tests by their markers, which pyproject.toml explains. The markers of OWN have a check of their own.
-OWN = "(bench or crash or released or upgrade)"
+OWN = "(bench or crash or upgrade)"
 SHORT = f"(((quick and gate) or not (slow or server)) and not {OWN})"
 QUICK = f"(quick and {SHORT})"
 GATE = f"(gate or not (slow or {OWN}))"
 ON_NEWEST = f"((quick or (pypy and not same_everywhere)) and {SHORT})"
 
-#: Tests that use the interface of a release.
-COMPAT = paths("compat release/test_surface.py")
-NO_COMPAT = " ".join(f"--ignore={path}" for path in COMPAT.split())
 #: Tests of the network layer, besides its laws. On its wheel, tests/network_layer.py skips those that ask for more.
 NETWORK = paths("""codec converters etcd grpcio http2 json_text model raft rpc services storage
     testing/check testing/test_strategies.py""")
@@ -112,13 +109,10 @@ class Suite(NamedTuple):
 
 
 SUITES = {
-    "short": Suite(f"{FULL} types releases", [NO_COMPAT], f"{IN_WORKERS} -m '{GATE} and not {QUICK}'"),
-    "exhaustive": Suite(f"{FULL} types django-users", [NO_COMPAT], f"{IN_WORKERS} -m 'not ({GATE} or {OWN})'"),
+    "short": Suite(f"{FULL} types releases", [""], f"{IN_WORKERS} -m '{GATE} and not {QUICK}'"),
+    "exhaustive": Suite(f"{FULL} types django-users", [""], f"{IN_WORKERS} -m 'not ({GATE} or {OWN})'"),
     # Its own environment: uvicorn uses the compiled packages that come with fastapi-cli, in every test.
     "fastapi_dev": Suite(f"{FULL} fastapi-dev", ["tests/docs/test_embedded_node.py"], "pytest"),
-    "released": Suite(
-        FULL, [f"tests/docs/test_pages.py::test_the_programs_of_a_release_still_run {COMPAT}"], f"{IN_WORKERS} -m ''"
-    ),
     "upgrade": Suite(f"{FULL} releases", ["--files-with=upgrade"], "pytest -m 'upgrade and not gate'"),
     "scenarios": Suite(f"{FULL} bench", ["tests/scripts/test_scenarios.py"], f"{IN_WORKERS} --durations=10"),
     # One process: the workers of pytest-xdist would not inherit -X.

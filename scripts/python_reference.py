@@ -1,7 +1,7 @@
 """The pages of the site's Python reference, which mkdocstrings fills from the docstrings.
 
 The navigation in site/mkdocs.yml says which modules have a page. A page has the module's `__all__`, except for
-deprecated names and those in tests/release/surface/internal.toml.
+deprecated names and those in site/internal.toml.
 """
 
 from __future__ import annotations
@@ -10,10 +10,18 @@ import importlib
 import inspect
 import pkgutil
 import re
+import tomllib
+from pathlib import Path
 
 from orbit_lite._compat.relocated import old_places
-from surface import RECORDS, SITE, read_internal
 
+SITE = Path(__file__).parent / "site" / "mkdocs.yml"
+#: The paths of the names that are public only for our own packages.
+INTERNAL = {
+    f"{module}.{name}"
+    for module, names in tomllib.loads(SITE.with_name("internal.toml").read_text(encoding="utf-8")).items()
+    for name in names
+}
 #: The title of each module's page.
 TITLES = {
     module: title
@@ -39,11 +47,10 @@ def is_deprecated(path: str) -> bool:
 
 def described(module: str) -> list[str]:
     """Return the paths of the public names on a module's page."""
-    internal = read_internal(RECORDS)
     paths = (f"{module}.{name}" for name in importlib.import_module(module).__all__)
     if module == "orbit_lite":  # it also offers all converters, which have a page of their own
         paths = (path for path in paths if not path.endswith("Converter"))
-    return [path for path in paths if path not in internal and not is_deprecated(path)]
+    return [path for path in paths if path not in INTERNAL and not is_deprecated(path)]
 
 
 def page(module: str) -> str:

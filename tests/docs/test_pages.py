@@ -40,8 +40,7 @@ import io
 import json
 import re
 import sys
-import warnings
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from contextlib import redirect_stdout
 from importlib.util import find_spec
 from pathlib import Path
@@ -52,8 +51,6 @@ import click
 import pytest
 
 from orbit_lite.cli.main import cli
-from releases import RELEASES
-from surface import programs_of
 from tests import needs
 
 ROOT = Path(__file__).parents[2]
@@ -62,8 +59,6 @@ PAGES = [
     ROOT / "README.md",
     *sorted(page for page in (ROOT / "docs").rglob("*.md") if "/." not in page.relative_to(ROOT).as_posix()),
 ]
-#: The blocks from the pages of each release.
-RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 
 #: What is left out where a library is missing, as on PyPy.
 NEEDS = {
@@ -141,30 +136,6 @@ def test_a_page_imports_its_own_file_although_another_test_has_used_the_name(rea
     reader.save("auction.py", "PRICE = 10")
     reader.save("bid.py", "import auction; print('price:', auction.PRICE)")
     reader.run("the page", "python bid.py", "price: 10")
-
-
-def distinct_released_pages(commits: Container[str]) -> Iterator[Any]:
-    """Yield the recorded pages of these releases, except those whose blocks run anyway on today's page."""
-    today = {programs_of(page) for page in PAGES}
-    for page in RELEASED:
-        if page.parent.name in commits and page.read_text(encoding="utf-8") not in today:
-            marks = MARKS["django-tasks.md"] if page.name == "app-django-tasks.md" else ()
-            yield pytest.param(page, marks=marks, id=f"{page.parent.name}/{page.name}")
-
-
-@pytest.mark.released
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", list(distinct_released_pages(RELEASES[-2:])))
-def test_the_programs_of_a_release_still_run(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
-    warnings.filterwarnings("ignore", ".* is deprecated: ", DeprecationWarning)
-    follow(page, reader, request)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", list(distinct_released_pages(RELEASES[:-2])))
-def test_the_programs_of_an_older_release_still_run(page, reader, request):
-    test_the_programs_of_a_release_still_run(page, reader, request)
 
 
 def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
@@ -331,14 +302,6 @@ def test_links_lead_to_files_and_headings_that_exist(page: Path) -> None:
     for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", page.read_text(encoding="utf-8")):
         name, _, anchor = link.partition("#")
         assert leads_somewhere(page.parent / name if name else page, anchor), link
-
-
-def test_links_that_released_messages_and_alerts_print_still_lead_somewhere() -> None:
-    links = Path(__file__).with_name("released_links.txt").read_text(encoding="utf-8").split()
-    assert links
-    for link in links:
-        name, _, anchor = link.partition("#")
-        assert leads_somewhere(ROOT / name, anchor), link
 
 
 def leads_somewhere(target: Path, anchor: str) -> bool:

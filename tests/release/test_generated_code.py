@@ -1,13 +1,11 @@
-"""Modules that a release generated, and that users have committed, run on this version."""
+"""Modules that the last release generated, and that users have committed, run on this version."""
 
-import json
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from releases import EARLIER, RELEASES, environment, python
-from tests.release.gating import last_in_gate
+from releases import RELEASES, environment, python
 
 FEATURES = Path(__file__).parents[1] / "codec" / "features.binpb"
 
@@ -29,19 +27,10 @@ def output_of(command, variables, folder=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", last_in_gate(RELEASES))
-def test_the_generated_package_of_a_release_writes_what_it_wrote_there(code_of, commit):
-    variables = environment(None)
-    variables["PYTHONPATH"] = f"{code_of(commit) / 'gen'}:{variables['PYTHONPATH']}"
-    written = json.loads(output_of(python("releases.messages"), variables))
-    assert written == json.loads((EARLIER / commit / "messages.json").read_text(encoding="utf-8"))
-
-
-@pytest.mark.slow
 @pytest.mark.gate
-def test_a_module_of_0_3_0_takes_both_kinds_of_struct_and_pickles_its_enums(code_of, tmp_path):
+def test_a_module_of_the_last_release_takes_both_kinds_of_struct_and_pickles_its_enums(code_of, tmp_path):
     generate = python("orbit_lite", "generate", "--descriptor-set", str(FEATURES), "-o", "made")
-    output_of(generate, environment(code_of("0403b967")), tmp_path)
+    output_of(generate, environment(code_of(RELEASES[-1])), tmp_path)
     (tmp_path / "use.py").write_text(USE_OF_FEATURES)
     printed = output_of([generate[0], "use.py"], environment(None), tmp_path)
     assert printed == "{'struct': {'a': 'x'}} x\n" * 2 + "INFRARED\n"

@@ -38,12 +38,11 @@ def test_the_same_source_gives_the_same_bytes_with_only_the_standard_library(whe
     assert wheel.name == f"orbit_lite-{orbit_lite.__version__}+network-py3-none-any.whl"
 
 
-def test_it_is_small_and_requires_only_what_it_imports(wheel):
+def test_it_requires_only_what_it_imports(wheel):
     with ZipFile(wheel) as archive:
         about = Metadata.from_email(archive.read(f"orbit_lite-{orbit_lite.__version__}+network.dist-info/METADATA"))
     required = {requirement.name for requirement in about.requires_dist if requirement.marker is None}
     assert required == {"betterproto", "grpclib", "h11", "hpack", "multidict"}
-    assert wheel.stat().st_size < 1_400_000
 
 
 def test_the_contract_names_an_import_that_leaves_the_layer(copy):

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(300)  # a test starts pytest for each session
 
 ROOT = Path(__file__).parents[2]
 #: The sessions that .ci/run and .ci/full must call, besides `tests`, for each test to run once.
-IN_GATE = ("short", "released")
+IN_GATE = ("short",)
 IN_FULL = ("exhaustive", "upgrade")
 #: Their tests take too long for every change.
 ON_DEMAND = ("bench", "crash")
@@ -72,15 +72,11 @@ def pytest_arguments(function, *variant):
 
 @pytest.mark.slow
 def test_each_test_belongs_to_exactly_one_session(sessions, project):
-    names = ["compat/test_old", "release/test_surface"]
-    for name in names:
-        write_test(project / f"tests/{name}.py")
+    names = []
     kinds = (("", "quick"), ("", "slow"), ("", "server"))
     for markers in (*product(*kinds, ("", *ON_DEMAND, "upgrade")), *product(*kinds, ("", "upgrade"), ("gate",))):
         names.append("scripts/test_" + "_".join(markers))
         write_test(project / f"tests/{names[-1]}.py", *markers)
-    names.append("docs/test_pages")
-    write_test(project / "tests/docs/test_pages.py", "released", name="test_the_programs_of_a_release_still_run")
 
     runs = Counter(chosen_files(project, *pytest_arguments(sessions["tests"])))
     for name in (*IN_GATE, *IN_FULL, *ON_DEMAND):

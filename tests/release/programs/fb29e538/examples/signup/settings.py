@@ -1,6 +1,0 @@
-SECRET_KEY = "only for this example"  # noqa: S105
-ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
-ROOT_URLCONF = "signup.views"
-INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes"]
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "signup.db"}}
-EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
