@@ -10,7 +10,7 @@ from pathlib import Path
 
 from orbit_lite._backup.file import Backup
 from orbit_lite._backup.machine import RESTORES, RestoresMachine
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, IdempotencyKeyReused
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry
 from orbit_lite.raft import SessionForgotten, SnapshotMeta, StateMachine
 from orbit_lite.raft.machines import _SESSIONS, _Bytes, _pieces
@@ -51,8 +51,8 @@ class Past:
                     continue
                 apply = partial(machines[command.kind].apply, entry.index, command.data)
                 if command.client:  # the log may have it twice
-                    with suppress(SessionForgotten):
-                        sessions.apply(command.client, command.seq, apply, index=entry.index, since=command.since)
+                    with suppress(SessionForgotten, IdempotencyKeyReused):
+                        sessions.apply(command, apply, index=entry.index)
                 else:
                     apply()
         #: Whether the log is that of an `OrbitNode`. A program with only `RaftConsensus` has none of its machines.

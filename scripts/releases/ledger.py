@@ -61,7 +61,9 @@ def node_with(ledger: Ledger, config: NodeConfig) -> OrbitNode:
 async def propose(node: OrbitNode, name: str, client: str, seq: int) -> int:
     """Count a name once for this client and number, and return its count."""
     arguments: list[Any] = ["data", name.encode()] if HAS_NAMES else [name.encode()]
-    return int(await node.consensus.propose(*arguments, client=client, seq=seq))
+    # No client repeats a call after it was forgotten, so any `since` will do. Release f0ac31c takes none.
+    since: dict[str, Any] = {"since": node.consensus.applied_index} if HAS_NAMES else {}
+    return int(await node.consensus.propose(*arguments, client=client, seq=seq, **since))
 
 
 async def serve() -> None:

@@ -198,9 +198,9 @@ async def test_a_single_node_is_a_cluster(cluster: Cluster) -> None:
 
 async def test_a_proposal_made_again_in_its_session_is_applied_once(cluster: Cluster) -> None:
     nodes = await cluster.start()
-    first = await nodes[0].propose("data", b"pay", client="c", seq=1)
-    assert [await node.propose("data", b"pay", client="c", seq=1) for node in nodes] == [first] * 3
-    assert await nodes[1].propose("data", b"pay", client="c", seq=2) == b"2"
+    first = await nodes[0].propose("data", b"pay", client="c", seq=1, since=1)
+    assert [await node.propose("data", b"pay", client="c", seq=1, since=1) for node in nodes] == [first] * 3
+    assert await nodes[1].propose("data", b"pay", client="c", seq=2, since=1) == b"2"
     assert await agreed(cluster) == [b"pay", b"pay"]
 
 

@@ -65,7 +65,7 @@ class Storm:
         """Propose, in a session or without, and give up now and then; read what was acknowledged."""
         for seq in range(1, 10_000):
             line = f"{name}-{seq}".encode()
-            session = {"client": name, "seq": seq} if self.draw.random() < 0.7 else {}
+            session = {"client": name, "seq": seq, "since": 1} if self.draw.random() < 0.7 else {}
             node = self.any_node()
             try:
                 async with asyncio.timeout(self.draw.choice([0.01, 0.1, 20.0])):
@@ -124,7 +124,7 @@ class Storm:
             if name not in self.network.nodes:
                 await self.start(name)
         async with asyncio.timeout(10 * CONFIG.election_timeout_max):
-            await self.any_node().propose("data", b"last", client="end", seq=1)
+            await self.any_node().propose("data", b"last", client="end", seq=1, since=1)
             for node in self.network.nodes.values():
                 await node.read()
 

@@ -216,7 +216,7 @@ async def test_a_proposal_with_a_session_is_repeated_and_applied_once(lab: Lab) 
     leader = await lab.start()
     follower = lab.followers()[0]
     lab.network.cut.add((leader.node_id, follower.node_id))
-    proposing = asyncio.create_task(follower.propose("data", b"x", client="teller", seq=1))
+    proposing = asyncio.create_task(follower.propose("data", b"x", client="teller", seq=1, since=1))
     await asyncio.sleep(0.5)
     lab.network.heal()
     assert await proposing == b"1"
@@ -278,7 +278,7 @@ async def test_a_client_whose_name_cannot_be_stored_is_refused_before_it_harms_a
     leader = await lab.start()
     for name in ("\ud800", "x" * 10_000):
         with pytest.raises(ParseError, match="client"):
-            await leader.propose("data", b"x", client=name, seq=1)
+            await leader.propose("data", b"x", client=name, seq=1, since=1)
 
 
 # ---------------------------------------------------------------- those who give up waiting
@@ -469,12 +469,12 @@ async def test_a_proposal_that_is_made_again_after_its_session_was_forgotten_is_
         await lab.add(name, config=few)
     leader = await lab.leader()
     since = leader.applied_index
-    await leader.propose("data", b"once", client="lost its answer", seq=1)
+    await leader.propose("data", b"once", client="lost its answer", seq=1, since=since)
     for number in range(6):
-        await leader.propose("data", b"%d" % number, client=f"client {number}", seq=1)
+        await leader.propose("data", b"%d" % number, client=f"client {number}", seq=1, since=leader.applied_index)
     with pytest.raises(SessionForgotten):
-        await leader.propose("data", b"once", client="lost its answer", seq=1)
-    with pytest.raises(SessionForgotten):  # also elsewhere, if it says how old it is
+        await leader.propose("data", b"once", client="lost its answer", seq=1, since=since)
+    with pytest.raises(SessionForgotten):  # also elsewhere
         await lab.followers()[0].propose("data", b"once", client="lost its answer", seq=1, since=since)
     assert (await lab.check()).count(b"once") == 1
 

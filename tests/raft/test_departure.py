@@ -479,7 +479,7 @@ async def test_a_new_clients_command_on_a_follower_is_as_quick_as_any_other():
         usual = await seconds_for(follower.propose("log", b"x"))
         await asyncio.sleep(2)
 
-        assert await seconds_for(follower.propose("log", b"x", client="new", seq=1)) < 1.2 * usual
+        assert await seconds_for(follower.propose("log", b"x", client="new", seq=1, since=1)) < 1.2 * usual
 
 
 @virtual_time
@@ -488,7 +488,7 @@ async def test_a_followers_proposals_are_applied_in_the_order_of_the_calls():
         commands, calls = [b"%d" % number for number in range(100)], []
         for seq, command in enumerate(commands, 1):
             client = "feed" if seq % 10 else f"new-{seq}"
-            calls.append(asyncio.create_task(follower.propose("log", command, client=client, seq=seq)))
+            calls.append(asyncio.create_task(follower.propose("log", command, client=client, seq=seq, since=1)))
             await asyncio.sleep(0.002)
         await asyncio.gather(*calls)
 
@@ -503,11 +503,13 @@ async def test_a_member_without_a_leader_names_a_wrong_machine_at_once_and_count
         await asyncio.sleep(5)
         for machine, version in ("lgo", 1), ("log", 7):
             with pytest.raises(ConfigurationError):
-                await asyncio.wait_for(follower.propose(machine, b"x", client=machine, seq=1, version=version), 0.01)
+                await asyncio.wait_for(
+                    follower.propose(machine, b"x", client=machine, seq=1, since=1, version=version), 0.01
+                )
         failed = follower.metrics.proposals_failed
 
         with pytest.raises(NotLeader) as refusal:
-            await follower.propose("log", b"x", client="new", seq=1)
+            await follower.propose("log", b"x", client="new", seq=1, since=1)
 
         assert refusal.value.executed is Executed.NO
         assert follower.metrics.proposals_failed == failed + 1

@@ -40,11 +40,11 @@ def play(scenario, catch_up, seed=1):
 async def other_clients(leader, count=30):
     for number in range(count):
         name = f"other-{leader.applied_index}-{number}"
-        await leader.propose("data", name.encode(), client=name, seq=1)
+        await leader.propose("data", name.encode(), client=name, seq=1, since=leader.applied_index)
 
 
-def begin(node, data, seq=1, **options):
-    return asyncio.create_task(node.propose("data", data, client="client", seq=seq, **options))
+def begin(node, data, since, seq=1, **options):
+    return asyncio.create_task(node.propose("data", data, client="client", seq=seq, since=since, **options))
 
 
 @by_entries_or_snapshot
@@ -55,11 +55,12 @@ def test_the_commands_of_a_new_client_are_applied_in_their_order(catch_up):
         lab.network.isolate(follower.node_id)
         await other_clients(leader)
         await leader.take_snapshot()
+        since = leader.applied_index
         with pytest.raises(NotLeader):  # it has applied nothing, so it does not stand in the way
-            await begin(follower, commands[0], timeout=0.2)
+            await begin(follower, commands[0], since, timeout=0.2)
         lab.network.heal()
         await follower.read()
-        await asyncio.gather(*(begin(follower, data, seq) for seq, data in enumerate(commands, 1)))
+        await asyncio.gather(*(begin(follower, data, since, seq) for seq, data in enumerate(commands, 1)))
         assert follower.metrics.proposals_failed == 1
 
     assert [data for data in play(scenario, catch_up) if data.startswith(b"new")] == commands
@@ -71,18 +72,19 @@ def test_a_member_serves_a_new_client_while_it_catches_up(catch_up):
         await lab.network.stop(follower)
         await other_clients(leader)
         follower = await lab.add(follower.node_id, config=CONFIGS[catch_up])
-        await asyncio.gather(begin(follower, b"one"), begin(follower, b"one"))
-        await begin(follower, b"two", seq=2)
+        since = leader.applied_index
+        await asyncio.gather(begin(follower, b"one", since), begin(follower, b"one", since))
+        await begin(follower, b"two", since, seq=2)
 
     assert play(scenario, catch_up)[-3:] == [b"one", b"two", b"last"]
 
 
 @by_entries_or_snapshot
-@pytest.mark.parametrize("end", ["retried", "timed out", "cancelled", "timed out with since"])
+@pytest.mark.parametrize("end", ["retried", "timed out", "cancelled"])
 def test_a_command_with_an_unknown_outcome_stays_refused(catch_up, end):
     async def scenario(lab, leader, follower):
         lab.network.cut.add((leader.node_id, follower.node_id))  # the command arrives, and its answer is lost
-        since = follower.applied_index if "since" in end else None
+        since = follower.applied_index
         call = begin(follower, b"once", since=since, timeout=0.04 if "timed out" in end else 30)
         await asyncio.sleep(0.02)
         lab.network.isolate(follower.node_id)
@@ -93,7 +95,7 @@ def test_a_command_with_an_unknown_outcome_stays_refused(catch_up, end):
         with pytest.raises({"retried": SessionForgotten, "cancelled": asyncio.CancelledError}.get(end, ProposalLost)):
             await call
         with pytest.raises(SessionForgotten):
-            await begin(follower, b"once")
+            await begin(follower, b"once", since)
 
     assert play(scenario, catch_up).count(b"once") == 1
 
@@ -102,8 +104,9 @@ def test_a_waiting_command_stays_refused_if_the_log_shows_that_another_member_ha
     async def scenario(lab, leader, follower):
         lab.network.isolate(follower.node_id)
         await asyncio.sleep(3)
-        call = begin(follower, b"once")
-        await begin(leader, b"once")
+        since = leader.applied_index
+        call = begin(follower, b"once", since)
+        await begin(leader, b"once", since)
         await other_clients(leader)
         lab.network.heal()
         with pytest.raises(SessionForgotten):
@@ -130,12 +133,14 @@ def test_no_command_is_applied_twice_among_partitions(catch_up, seed):
     draw = random.Random(seed)
     acknowledged, unsure = set(), set()
 
-    async def attempt(node, client, seq):
+    async def attempt(node, client, seq, since):
         data = f"{client}/{seq}".encode()
         await asyncio.sleep(draw.choice([0, 0, 0.01, 0.5]))
         try:
             async with asyncio.timeout(draw.choice([0.003, 0.1, 9, 9])):
-                await node.propose("data", data, client=client, seq=seq, timeout=draw.choice([0.06, 0.5, 4, 4]))
+                await node.propose(
+                    "data", data, client=client, seq=seq, since=since, timeout=draw.choice([0.06, 0.5, 4, 4])
+                )
         except (OrbitError, TimeoutError) as error:
             if not isinstance(error, (NotLeader, ProposalDropped)) or error.executed is not Executed.NO:
                 unsure.add(data)
@@ -153,8 +158,9 @@ def test_no_command_is_applied_twice_among_partitions(catch_up, seed):
                     if draw.random() < 0.5:
                         lab.network.isolate(one)
                 node = draw.choice(nodes)
+                since = max(member.applied_index for member in nodes)
                 for seq in (1, 1, 2, 2):
-                    attempts.create_task(attempt(node, f"client-{number}", seq))
+                    attempts.create_task(attempt(node, f"client-{number}", seq, since))
                 await asyncio.sleep(draw.choice([0.002, 0.05, 0.3]))
             lab.network.heal()
 

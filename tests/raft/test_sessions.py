@@ -10,14 +10,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.errors import Executed, ParseError
+from orbit_lite.model import LiteCommand
 from orbit_lite.raft import SessionForgotten
-from orbit_lite.raft.sessions import WINDOW, FirstSeen, OwnSessions, Sessions
+from orbit_lite.raft.sessions import WINDOW, OwnSessions, Sessions
 
 
 def apply(
     sessions: Sessions, client: str, seq: int, run: Callable[[], bytes], *, index: int = 1, since: int = 1
 ) -> bytes:
-    return sessions.apply(client, seq, run, index=index, since=since)
+    return sessions.apply(LiteCommand("data", client, seq, b"", since), run, index=index)
 
 
 CALLS = st.lists(st.tuples(st.sampled_from(["a", "b", "c", "dé"]), st.integers(1, 8)), max_size=60)
@@ -168,12 +169,6 @@ def test_commands_that_name_no_index_are_applied_as_the_first_release_did() -> N
         apply(restored, "d", 1, never, index=7, since=4)
 
 
-def test_a_node_remembers_since_when_it_knows_a_client() -> None:
-    seen = FirstSeen(2)
-    assert [seen.of("a", 5), seen.of("b", 6), seen.of("a", 7), seen.of("c", 8), seen.of("a", 9)] == [5, 6, 5, 8, 5]
-    assert seen.of("b", 10) == 10
-
-
 def test_refused_proposals_take_no_room() -> None:
     """A number that no client may use must not make the table grow, from however many names it comes."""
     sessions = Sessions(2)
@@ -238,15 +233,15 @@ def test_a_new_proposal_does_not_revive_a_forgotten_session_while_an_older_propo
     table = Sessions(1)
     own = OwnSessions("n1", gap=1000).with_room()
     older, since = own.begin(table, commit=1)
-    table.apply(own.name, older, lambda: b"older", index=2, since=since)
-    table.apply("another client", 1, lambda: b"", index=3, since=2)
+    apply(table, own.name, older, lambda: b"older", index=2, since=since)
+    apply(table, "another client", 1, lambda: b"", index=3, since=2)
     newer, since = own.begin(table, commit=3)
     with pytest.raises(SessionForgotten):
-        table.apply(own.name, newer, lambda: b"newer", index=4, since=since)
+        apply(table, own.name, newer, lambda: b"newer", index=4, since=since)
     own.end(older)
     own.end(newer)
     newest, since = own.begin(table, commit=4)
-    assert table.apply(own.name, newest, lambda: b"newest", index=5, since=since) == b"newest"
+    assert apply(table, own.name, newest, lambda: b"newest", index=5, since=since) == b"newest"
 
 
 @given(CALLS, CALLS)

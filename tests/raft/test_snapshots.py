@@ -176,7 +176,7 @@ async def test_a_state_that_survives_a_restart_is_not_restored_and_gets_no_entry
     await node.take_snapshot()
     await node.propose("large", b"2")
     with pytest.raises(ConfigurationError, match="no client sessions"):
-        await node.propose("large", b"2", client="c", seq=1)
+        await node.propose("large", b"2", client="c", seq=1, since=1)
     await node.stop()
 
     for kept, heard in ((before.applied_index, 0), (before.applied_index - 1, 1)):

@@ -40,7 +40,7 @@ async def test_proposals_keep_their_order_while_a_distant_leader_is_dead(lab):
     await lab.network.stop(await lab.leader())
     lab.network.delay = 0.12  # several attempts overlap
     lines = [b"%d" % number for number in range(1, 201)]
-    await asyncio.gather(*(node.propose("data", line, client="me", seq=int(line)) for line in lines))
+    await asyncio.gather(*(node.propose("data", line, client="me", seq=int(line), since=1) for line in lines))
     assert lab.ledgers[node.node_id].lines[1:] == lines
 
 

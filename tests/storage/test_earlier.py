@@ -46,7 +46,7 @@ async def go_on(folder: Path, cluster_id: str, lines: list[bytes]) -> None:
             await node.read()
             assert ledger.lines == lines
             assert directory.index == 4
-            assert await node.propose("data", b"made again", client="cashier", seq=1) == b"1"
+            assert await node.propose("data", b"made again", client="cashier", seq=1, since=1) == b"1"
             assert await node.propose("added", b"x") == b"%d" % len(added.lines)
             await node.take_snapshot()
             await node.stop()

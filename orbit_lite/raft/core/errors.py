@@ -97,14 +97,6 @@ class SessionForgotten(ClusterError):
     code = Status.OUT_OF_RANGE
     orb_code = "ORB-3011"
     executed = Executed.MAYBE
-    _is_for_since = False  # whether the client is unknown, and its `since` is too old to show that it is new
-
-    @classmethod
-    def _for_since(cls, message: str) -> SessionForgotten:
-        """Return the refusal of an unknown client whose `since` is too old."""
-        refusal = cls(message)
-        refusal._is_for_since = True
-        return refusal
 
 
 class ChangeRefused(ClusterError):

@@ -59,7 +59,8 @@ class MachineService:
         client, seq = (call.metadata.get(name) for name in (CLIENT, SEQ))
         if not isinstance(client, str) or not isinstance(seq, str) or not seq.isdecimal():
             raise InvalidArgument(f"metadata: {CLIENT} and {SEQ} are needed")
-        return await self._consensus.propose(MACHINE, command, client=client, seq=int(seq), timeout=None)
+        # The clients begin with the cluster, and are too few to be forgotten.
+        return await self._consensus.propose(MACHINE, command, client=client, seq=int(seq), since=1, timeout=None)
 
     async def _read(self, call: Call, key: bytes) -> bytes:
         await self._consensus.read(timeout=None)

@@ -74,5 +74,5 @@ async def test_a_command_of_a_wrong_type_fails_only_its_caller(start):
             await node.propose("data", data)
     for session in ({"client": b"a"}, {"seq": 1.5}, {"seq": True}, {"since": 2.5}, {"seq": 1 << 64}):
         with pytest.raises((TypeError, ParseError), match=next(iter(session))):
-            await node.propose("data", b"x", **{"client": "a", "seq": 1, **session})
+            await node.propose("data", b"x", **{"client": "a", "seq": 1, "since": 1, **session})
     assert [await node.propose("data", kind(b"x")) for kind in (bytearray, memoryview)] == [b"1", b"2"]

@@ -1,0 +1,149 @@
+"""A repeated command is the same command.
+
+A call with a used `client` and `seq` returns the first result if it has the same command, and raises otherwise. It
+applies nothing, on whichever member it is made, and however that member has got its state.
+"""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from orbit_lite import ConfigurationError, NodeId, RaftConsensus
+from orbit_lite.errors import Executed, IdempotencyKeyReused
+from orbit_lite.raft import RaftConfig, SessionForgotten
+from orbit_lite.raft.sessions import WINDOW
+from orbit_lite.storage import MemoryLogStore
+from orbit_lite.testing.clock import virtual_time
+from orbit_lite.testing.network import MemoryNetwork
+from tests.laws.members.cluster import Tally
+
+pytestmark = pytest.mark.pypy
+
+NAMES = [NodeId(name) for name in "abc"]
+CONFIG = RaftConfig(max_sessions=5, snapshot_trailing_entries=0)
+
+
+class Members:
+    def __init__(self):
+        self.network = MemoryNetwork()
+        self.stores = {name: MemoryLogStore() for name in NAMES}
+        self.tallies = {}
+
+    async def start(self, name):
+        self.tallies[name] = Tally()
+        machines = {"tally": self.tallies[name], "other": Tally()}
+        node = RaftConsensus(name, NAMES, CONFIG, store=self.stores[name], machines=machines)
+        await self.network.start(node)
+        return node
+
+    async def restart(self, node):
+        await self.network.stop(node)
+        return await self.start(node.node_id)
+
+    async def counts(self):
+        for node in self.network.nodes.values():
+            await node.read()
+        return {tally.count for tally in self.tallies.values()}
+
+
+@asynccontextmanager
+async def cluster():
+    """Yield the members, the leader and a follower."""
+    members = Members()
+    try:
+        nodes = [await members.start(name) for name in NAMES]
+        await nodes[0].read()
+        leader, follower, _ = sorted(nodes, key=lambda node: not node.is_leader())
+        yield members, leader, follower
+    finally:
+        for node in list(members.network.nodes.values()):
+            await members.network.stop(node)
+
+
+@pytest.mark.parametrize("client", ["cashier", "~cashier"])
+@pytest.mark.parametrize("asked", ["leader", "follower", "replayed log", "own snapshot", "leader's snapshot"])
+@virtual_time
+async def test_only_the_same_command_gets_the_first_result(asked, client):
+    async with cluster() as (members, leader, follower):
+        node = follower
+        session = {"client": client, "seq": 1, "since": leader.applied_index}
+        if asked == "leader's snapshot":
+            await members.network.stop(node)
+        assert await leader.propose("tally", b"20", **session) == b"1"
+        await leader.propose("tally", b"")
+        if asked == "leader":
+            node = leader
+        elif asked != "follower":
+            if asked == "own snapshot":
+                await node.read()
+                await node.take_snapshot()
+            elif asked == "leader's snapshot":
+                await asyncio.sleep(10)  # the leader keeps the log for a member that it has just heard
+                await leader.take_snapshot()
+            node = await members.restart(node)
+        await node.read()
+        assert bool(node.metrics.snapshots_restored) == ("snapshot" in asked)
+
+        for machine, data in ("tally", b"500"), ("tally", b""), ("other", b"20"):
+            with pytest.raises(IdempotencyKeyReused, match="higher seq") as refusal:
+                await node.propose(machine, data, **session)
+            assert refusal.value.executed is Executed.NO
+
+        assert await node.propose("tally", b"20", **session) == b"1"
+        assert await members.counts() == {2}
+
+
+@virtual_time
+async def test_each_remembered_number_keeps_its_command():
+    async with cluster() as (members, leader, _):
+        for seq in range(1, WINDOW + 3):
+            await leader.propose("tally", b"%d" % seq, client="feed", seq=seq, since=1)
+        await leader.take_snapshot()
+        node = await members.restart(leader)
+
+        for seq in 3, WINDOW + 2:
+            assert await node.propose("tally", b"%d" % seq, client="feed", seq=seq, since=1) == b"%d" % seq
+            with pytest.raises(IdempotencyKeyReused):
+                await node.propose("tally", b"other", client="feed", seq=seq, since=1)
+        with pytest.raises(SessionForgotten):
+            await node.propose("tally", b"2", client="feed", seq=2, since=1)
+
+
+@virtual_time
+async def test_another_command_is_refused_also_if_its_first_answer_is_lost():
+    async with cluster() as (members, leader, follower):
+        session = {"client": "cashier", "seq": 1, "since": leader.applied_index}
+        await follower.propose("tally", b"20", **session)
+        members.network.cut.add((leader.node_id, follower.node_id))
+        call = asyncio.create_task(follower.propose("tally", b"500", **session))
+        await asyncio.sleep(0.02)
+        members.network.heal()
+
+        with pytest.raises(IdempotencyKeyReused):
+            await call
+
+
+@pytest.mark.parametrize(
+    ("session", "lacking"), [({"client": "job", "seq": 1}, "since"), ({"seq": 1, "since": 1}, "client")]
+)
+@virtual_time
+async def test_a_call_that_could_not_be_repeated_safely_is_refused(session, lacking):
+    async with cluster() as (members, _, follower):
+        with pytest.raises(ConfigurationError, match=f"needs (a )?{lacking}"):
+            await follower.propose("tally", b"", **session)
+        assert await members.counts() == {0}
+
+
+@virtual_time
+async def test_a_forgotten_clients_repeat_is_refused_on_a_restarted_member():
+    async with cluster() as (members, leader, follower):
+        session = {"client": "job", "seq": 1, "since": leader.applied_index}
+        await follower.propose("tally", b"", **session)
+        for number in range(CONFIG.max_sessions):
+            await leader.propose("other", b"", client=f"request-{number}", seq=1, since=leader.applied_index)
+        restarted = await members.restart(follower)
+
+        with pytest.raises(SessionForgotten):
+            await restarted.propose("tally", b"", **session)
+        assert await members.counts() == {1}
