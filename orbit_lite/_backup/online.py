@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable, Iterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from itertools import chain
 from typing import Final
@@ -33,12 +33,12 @@ __all__ = ["backup"]
 _PIECE: Final = 256 * 1024
 #: A snapshot of up to these bytes is read at once. The log grows until a larger one has been sent.
 _MAX_BUFFERED_SNAPSHOT = 16 << 20
-#: Seconds for a follower to catch up. Without a leader, what the node has is better than no backup.
-_CATCH_UP: Final = 3.0
+#: Seconds for an election, and for a follower to catch up.
+_CATCH_UP: Final = 15.0
 
 
 def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[lite.BackupChunk, None]:
-    """Stream a backup of a running node, in chunks. It includes every log entry that the node has applied.
+    """Stream a backup of a running node, in chunks. It includes every write that was acknowledged before.
 
     The chunks are produced only as fast as the caller reads them, and the node writes no copy to its disk.
 
@@ -48,15 +48,22 @@ def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[
     Raises:
         StoreCorrupt: The store is damaged.
         StoreFailed: The store cannot be read.
-        ConfigurationError: The store is empty.
+        Unavailable: The node reaches no majority, or lags, so it may lack acknowledged writes.
         TimeoutError: The caller has not read the next chunk for too long.
     """
     return unless_stalled(_chunks(consensus, machines))
 
 
 async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[lite.BackupChunk, None]:
-    with suppress(OrbitError):
+    try:
         await consensus.read(_CATCH_UP)
+    except OrbitError as error:
+        if not consensus.is_running:
+            raise
+        raise Unavailable(
+            f"{consensus.node_id} may lack acknowledged writes: {error.message}. Back up another node. If the cluster "
+            "has no majority, stop this node, and back up what it has with --data-dir"
+        ) from error
     async with AsyncExitStack() as opened:
         hold = await opened.enter_async_context(AsyncExitStack())
         meta = await hold.enter_async_context(consensus.hold_log())
@@ -71,7 +78,7 @@ async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGen
         for name in states:
             consensus._states.check_whole(name)
         # Everything applied is durable and committed, but the store may not know that yet.
-        through = consensus.applied_index or None
+        through = consensus.applied_index
         plan = partial(plan_backup, through=through, states=states, machines=machines, now_ms=unix_ms())
         if isinstance(consensus.store, SqliteLogStore):  # its writes can go on meanwhile
             report, entries = await in_thread(partial(plan, consensus.store))

@@ -58,8 +58,10 @@ def store(tmp_path: Path) -> MemoryLogStore:
     return store
 
 
-def test_a_backup_ends_with_the_last_committed_entry(store: MemoryLogStore, tmp_path: Path) -> None:
-    report = export_snapshot(store, tmp_path / "backup")
+def test_a_backup_needs_its_end_if_the_store_cannot_prove_one(store: MemoryLogStore, tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match=r"after 7, up to 9, are committed.*through="):
+        export_snapshot(store, tmp_path / "backup")
+    report = export_snapshot(store, tmp_path / "backup", through=7)
     assert (report.term, report.through, report.last_term, report.entries) == (5, 7, 3, 3)
     assert report.snapshot == store.load().snapshot
     assert report.configuration == OLD
@@ -69,13 +71,13 @@ def test_a_backup_ends_with_the_last_committed_entry(store: MemoryLogStore, tmp_
 
 def test_a_file_that_is_open_gets_the_same_bytes(store: MemoryLogStore, tmp_path: Path) -> None:
     out = io.BytesIO()
-    assert begin_backup(store, out)() == export_snapshot(store, tmp_path / "backup")
+    assert begin_backup(store, out, through=7)() == export_snapshot(store, tmp_path / "backup", through=7)
     assert out.getvalue() == (tmp_path / "backup").read_bytes()
 
 
 @needs.posix_files
 def test_only_the_owner_may_read_a_backup(store: MemoryLogStore, tmp_path: Path) -> None:
-    export_snapshot(store, tmp_path / "backup")
+    export_snapshot(store, tmp_path / "backup", through=7)
     assert stat.S_IMODE((tmp_path / "backup").stat().st_mode) == 0o600
 
 
@@ -95,7 +97,7 @@ def test_a_backup_through_a_missing_entry_is_refused(store: MemoryLogStore, tmp_
 
 
 def test_a_store_from_a_backup_has_its_state_and_the_new_membership(store: MemoryLogStore, tmp_path: Path) -> None:
-    export_snapshot(store, tmp_path / "backup")
+    export_snapshot(store, tmp_path / "backup", through=7)
     import_snapshot(tmp_path / "backup", tmp_path / "x", configuration=NEW)
     was = store.load()
     assert was.snapshot is not None
@@ -129,7 +131,7 @@ def test_a_backup_without_a_snapshot_is_one(tmp_path: Path) -> None:
 
 
 def test_a_store_is_never_overwritten(store: MemoryLogStore, tmp_path: Path) -> None:
-    export_snapshot(store, tmp_path / "backup")
+    export_snapshot(store, tmp_path / "backup", through=7)
     SqliteLogStore.open(tmp_path / "x").close()
     with pytest.raises(ConfigurationError, match="a store already"):
         import_snapshot(tmp_path / "backup", tmp_path / "x", configuration=NEW)
@@ -165,7 +167,7 @@ def test_a_backup_has_the_states_of_large_machines(tmp_path: Path) -> None:
     for index, name in enumerate(("one", "two", "one"), 1):
         machines.apply(LogEntry(1, index, LiteCommand(name, "", 0, b"%d" % index)))
     store = MemoryLogStore(stored=Stored(HardState(1, None, 3), None, entries_of(1, 1, 1, 1, 1, 1)))
-    export_snapshot(store, tmp_path / "whole log")  # has everything, without their states
+    export_snapshot(store, tmp_path / "whole log", through=3)  # has everything, without their states
     meta, data = snapshot_of(machines, OLD)
     put_snapshot(store, meta, [data], first_index=4)
     with pytest.raises(ConfigurationError, match="'one' has its state in its own file"):
@@ -174,7 +176,7 @@ def test_a_backup_has_the_states_of_large_machines(tmp_path: Path) -> None:
         export_snapshot(store, tmp_path / "backup", machines={"one": Shelf(), "two": before["two"]})
 
     before["one"].apply(4, b"x" * 100_000)
-    report = export_snapshot(store, tmp_path / "backup", machines=before)
+    report = export_snapshot(store, tmp_path / "backup", through=3, machines=before)
     assert report.machines == {"one": 4, "two": 2}
     assert report.through == 4, "the backup ends where the machine does that is ahead"
     assert read_backup(tmp_path / "backup") == report
@@ -194,7 +196,7 @@ def test_a_backup_has_the_states_of_large_machines(tmp_path: Path) -> None:
 
 
 def test_a_damaged_backup_makes_no_store(store: MemoryLogStore, tmp_path: Path) -> None:
-    export_snapshot(store, tmp_path / "backup")
+    export_snapshot(store, tmp_path / "backup", through=7)
     content = (tmp_path / "backup").read_bytes()
     draw = random.Random(3)
     places = [*range(40), *(draw.randrange(len(content)) for _ in range(20)), len(content) - 1]

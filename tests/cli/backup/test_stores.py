@@ -95,6 +95,17 @@ def test_a_damaged_store_is_told(orbit: Orbit, data_dir: Path) -> None:
 # ---------------------------------------------------------------- backup and restore
 
 
+def test_a_backup_fails_if_it_could_lose_or_invent_a_write(orbit: Orbit, data_dir: Path, tmp_path: Path) -> None:
+    with SqliteLogStore.open(data_dir / "raft") as store:
+        store.save(entries=[LogEntry(3, 6, LiteCommand("counter", "", 0, b"1"))])
+    arguments = "raft", "snapshot", "--data-dir", data_dir, "--out", tmp_path / "backup"
+    told = orbit(*arguments)
+    assert told.status != 0
+    assert "--all" in told.err
+    assert not (tmp_path / "backup").exists()
+    assert orbit(*arguments, "--all", "--json").document["through"] == 6
+
+
 def test_a_backup_ends_with_what_is_committed_and_says_what_it_leaves_out(
     orbit: Orbit, data_dir: Path, tmp_path: Path
 ) -> None:
