@@ -38,8 +38,8 @@ class EtcdConfig:
         cacert: a PEM file with the certificate authorities to trust; None for the system's authorities.
         cert: a PEM file with the client's certificate.
         key: a PEM file with that certificate's key.
-        prefix: the path part of the URL. The `Etcd` client does not add it to keys. A cluster that keeps its directory
-            of nodes and actors in etcd uses it as the prefix of the directory's keys.
+        prefix: the path part of the URL. A cluster that keeps its directory of nodes and actors in etcd uses it as the
+            prefix of the directory's keys. `Etcd` refuses it.
     """
 
     endpoints: tuple[Endpoint, ...]

@@ -62,3 +62,21 @@ def test_the_password_appears_nowhere(scheme: str, noise: str, rest: str) -> Non
     except ConfigurationError:
         shown = traceback.format_exc()
     assert "hunter2" not in shown
+
+
+@pytest.mark.parametrize(
+    "url", ["etcd://a/shop", "etcds://me:hunter2@a,b/shop/", "etcd://a:1/shop,b:2", "etcd:///shop"]
+)
+def test_the_client_refuses_a_path_wherever_its_url_comes_from(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for given_url in url, EtcdConfig.parse(url, {}):
+        with pytest.raises(ConfigurationError, match="has a path") as caught:
+            Etcd(given_url)
+        assert "hunter2" not in str(caught.value)
+    monkeypatch.setenv("ETCD_ENDPOINTS", "etcd://a/shop")
+    with pytest.raises(ConfigurationError, match="has a path"):
+        Etcd()
+
+
+async def test_a_final_slash_is_no_path() -> None:
+    async with Etcd("etcd://a:1/") as etcd:
+        assert etcd.endpoint == "http://a:1"

@@ -17,11 +17,14 @@ __all__ = ["EtcdStore"]
 class EtcdStore:
     """A `Store` that keeps the directory's keys in etcd.
 
-    All keys have the prefix `PATH/CLUSTER_ID/`. PATH is the path in the etcd client's URL, by default `/orbit-lite`.
+    All keys have the prefix `PATH/CLUSTER_ID/`.
+
+    Args:
+        path: the path in the directory's URL. An empty path means `/orbit-lite`.
     """
 
-    def __init__(self, etcd: Etcd, cluster_id: str) -> None:
-        self.prefix = f"{etcd.config.prefix.rstrip('/') or '/orbit-lite'}/{percent_encoded(cluster_id, safe='')}/"
+    def __init__(self, etcd: Etcd, path: str, cluster_id: str) -> None:
+        self.prefix = f"{path.rstrip('/') or '/orbit-lite'}/{percent_encoded(cluster_id, safe='')}/"
         self._etcd = etcd
 
     def _entry(self, key: str, kv: KeyValue | None, revision: int) -> Entry:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from dataclasses import replace
 from functools import partial
 from importlib.util import find_spec
 from typing import Protocol
@@ -74,10 +75,11 @@ def _address_of(url: str) -> Address:
 class _EtcdServer(DirectoryServer):
     def __init__(self, url: str, config: NodeConfig) -> None:
         from orbit_lite.directory.etcd.store import EtcdStore  # noqa: PLC0415  (only for nodes that use it)
-        from orbit_lite.etcd import Etcd  # noqa: PLC0415  (the same)
+        from orbit_lite.etcd import Etcd, EtcdConfig  # noqa: PLC0415  (the same)
 
-        self._etcd = Etcd(url, timeout=failover_of(config) * PATIENCE)
-        self.store = EtcdStore(self._etcd, config.cluster_id)
+        place = EtcdConfig.parse(url)
+        self._etcd = Etcd(replace(place, prefix=""), timeout=failover_of(config) * PATIENCE)
+        self.store = EtcdStore(self._etcd, place.prefix, config.cluster_id)
         self._connect_again = partial(_EtcdServer, url, config)
 
     @asynccontextmanager
