@@ -8,12 +8,13 @@ from pathlib import Path
 from unittest.mock import AsyncMock, create_autospec
 
 import betterproto
+import betterproto.lib.google.protobuf
 import pytest
 from grpclib.testing import ChannelFor
 
-from orbit_lite import BalancedChannel, Channel, ConnectionPool, Server
+from orbit_lite import BalancedChannel, Channel, ConnectionPool, SerializationError, Server
 from orbit_lite.codec.well_known import Empty
-from orbit_lite.rpc import Deadline, Internal, Unimplemented, _stubs, current_call, in_thread, open_call
+from orbit_lite.rpc import Deadline, Internal, Unimplemented, current_call, in_thread, open_call
 from orbit_proto.grpc.health.v1 import HealthStub
 
 SCHEMA = Path(__file__).parents[1] / "annotated/programs/notes.proto"
@@ -168,18 +169,14 @@ async def test_a_method_that_is_not_overridden_gets_one_warning(notes, caplog):
     assert re.findall(r"Misspelt does not define `async def (\w+)`", caplog.text) == ["add", "list"]
 
 
-async def test_a_request_of_another_type_is_sent_with_one_warning(make, notes, service, caplog, monkeypatch):
-    monkeypatch.setattr(_stubs, "_warned", set())
+async def test_a_request_of_another_type_raises_and_another_class_of_the_same_type_passes(make, notes, service):
     copy = make(SCHEMA.read_text(encoding="utf-8"))
     async with channel_to(service) as channel:
         stub = notes.NotesStub(channel)
         for same in copy.module("notes").Note("a"), copy.theirs("notes.Note")(text="a"), bytes(notes.Note("a")):
             assert await stub.add(same) == notes.Count(1)
-        assert not caplog.messages
-        for _ in range(2):
-            assert await stub.clear(notes.Note()) == Empty()
-            assert [note.text async for note in stub.list(copy.theirs("notes.Count")())] == ["only"]
-    assert [message.partition(". ")[0] for message in caplog.messages] == [
-        "/notes.Notes/Clear takes google.protobuf.Empty, but the request is notes.Note",
-        "/notes.Notes/List takes google.protobuf.Empty, but the request is notes.Count",
-    ]
+        with pytest.raises(SerializationError, match=r"takes google\.protobuf\.Empty, but the request is notes\.Note"):
+            await stub.clear(notes.Note())
+        with pytest.raises(SerializationError, match=r"takes google\.protobuf\.Empty, but the request is notes\.Count"):
+            await anext(stub.list(copy.theirs("notes.Count")()))
+        assert await stub.clear(betterproto.lib.google.protobuf.Empty()) == Empty()

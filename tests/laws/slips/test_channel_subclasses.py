@@ -1,0 +1,37 @@
+"""What a program for grpclib overrides in its channel either runs, or is refused."""
+
+import pytest
+
+from orbit_lite import rpc
+from tests.laws.neighbours.scene import KINDS, PATHS, STUBS, WORD, Echo
+
+
+class Overriding(rpc.Channel):
+    def request(self, name, *arguments, **options):
+        self.paths.append(name)
+        return super().request(name, *arguments, **options)
+
+
+class Wrapping:
+    def __init__(self, address):
+        self._channel = rpc.Channel(address)
+
+    def __getattr__(self, name):
+        return getattr(self._channel, name)
+
+    def request(self, name, *arguments, **options):
+        self.paths.append(name)
+        return self._channel.request(name, *arguments, **options)
+
+
+@pytest.mark.parametrize("make_channel", [Overriding, Wrapping])
+@pytest.mark.parametrize("stub", STUBS)
+async def test_each_call_of_a_stub_passes_an_overridden_request(make_channel, stub):
+    async with Echo() as echo:
+        await echo.start()
+        channel = make_channel(echo.address)
+        echo.push_async_callback(channel.close)
+        channel.paths = []
+        for kind in KINDS:
+            assert await STUBS[stub](channel, kind, [WORD], 60) == [WORD]
+        assert channel.paths == list(PATHS.values())
