@@ -70,17 +70,6 @@ def encode_now(message: object, message_type: type) -> object:
         return message
 
 
-def copy_of(message: object) -> object:
-    """Return a deep copy of a message. Return any other object, and a message that cannot be encoded, as it is."""
-    message_type: type = type(message)
-    if not hasattr(message_type, "FromString"):
-        return message
-    try:
-        return decoder(message_type)(encode(message, message_type))
-    except SerializationError:
-        return message
-
-
 def encode(message: object, message_type: type) -> bytes:
     """Return the message's bytes. Raises SerializationError."""
     return encoder(message_type)(message)
