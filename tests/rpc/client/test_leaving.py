@@ -7,7 +7,6 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite import rpc
-from orbit_lite.rpc.client.call import _warn_once_of_cancelling
 from orbit_lite.testing.clock import virtual_time
 from tests.rpc.virtual import route_to
 
@@ -81,12 +80,13 @@ async def test_the_handler_finishes_and_its_error_is_raised(loading, send):
 
 
 @virtual_time
-async def test_after_five_seconds_the_call_is_cancelled_with_one_warning_whose_advice_works(loading, caplog):
-    _warn_once_of_cancelling.cache_clear()
+async def test_after_five_seconds_the_call_is_cancelled_with_an_error_whose_advice_works(loading):
     table = Table(seconds=8)
     for _ in range(2):
-        async with loading(table, leaves_after=5) as call:
-            await send_and_end(call, b"late")
+        with pytest.raises(rpc.Cancelled) as caught:
+            async with loading(table, leaves_after=5) as call:
+                await send_and_end(call, b"late")
+        assert all(words in str(caught.value) for words in (PATH, "recv_trailing_metadata()", "cancel()"))
     async with loading(table, leaves_after=8) as call:
         await send_and_end(call, b"awaited")
         await call.recv_trailing_metadata()
@@ -94,8 +94,23 @@ async def test_after_five_seconds_the_call_is_cancelled_with_one_warning_whose_a
         await send_and_end(call, b"cancelled")
         await call.cancel()
     assert table.stored == [b"awaited"]
-    (warning,) = [record.message for record in caplog.records if record.levelname == "WARNING"]
-    assert all(words in warning for words in (PATH, "recv_trailing_metadata()", "cancel()"))
+
+
+@virtual_time
+async def test_a_block_that_has_only_sent_gets_the_status_that_has_arrived(loading):
+    class Closed(Table):
+        async def load(self, call):
+            if await call.recv_message() == b"bad":
+                raise rpc.NotFound("no such table")
+
+    async def send(row):
+        async with loading(Closed(), leaves_after=1) as call:
+            await call.send_message(row)
+            await asyncio.sleep(1)
+
+    await send(b"good")
+    with pytest.raises(rpc.NotFound):
+        await send(b"bad")
 
 
 @pytest.mark.parametrize("pause", [0, 3])
