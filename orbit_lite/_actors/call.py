@@ -293,9 +293,9 @@ class ActorCall:
             executed = Executed.MAYBE if stage is Stage.SAVING else Executed.NO
             problem = f"{quote(self.method)} on {quote(str(self.reference))} depends on a state that was not saved"
             if isinstance(error, UniqueViolation):  # by a task: this call is not to blame
-                raise CommitRefused(f"{problem}: {error.message}", _executed=executed, retryable=True) from error
+                raise CommitRefused(f"{problem}: {error.message}", executed=executed, retryable=True) from error
             may_repeat = error.retryable or not isinstance(error, CommitRefused)
-            raise type(error)(f"{problem}: {error.message}", _executed=executed, retryable=may_repeat) from error
+            raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 
     def circle(self) -> list[ActorCall] | None:
         """Check whether this call would make its actor wait for itself. Return the calls of that cycle, or None.
@@ -362,7 +362,7 @@ class ActorCall:
         executed = Executed.MAYBE if self.stage in _BEGUN else Executed.NO
         retryable = True if executed is Executed.NO else None  # the actor lives on, here or elsewhere
         what = f"{quote(self.method)} on {quote(str(self.reference))} {how}"
-        self.ending = kind(what, _executed=executed, retryable=retryable)
+        self.ending = kind(what, executed=executed, retryable=retryable)
         if self.stage is Stage.WAITING:
             self.take_turn(self.ending)  # a caller that has its turn already checks `ending` next
         elif self.task is not None:

@@ -259,7 +259,7 @@ async def _next_within(values: Any, seconds: float) -> Any:
     except builtins.TimeoutError:
         if not limit.expired():
             raise
-        raise TimeoutError(f"nothing came in {seconds:g} s; the subscription goes on", _executed=Executed.NO) from None
+        raise TimeoutError(f"nothing came in {seconds:g} s; the subscription goes on", executed=Executed.NO) from None
 
 
 async def _close(values: Any) -> None:

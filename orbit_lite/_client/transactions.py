@@ -114,11 +114,11 @@ class Coordinators:
         if not found.done():
             await asyncio.wait([found], timeout=timeout)
             if not found.done():
-                raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", _executed=Executed.NO)
+                raise TimeoutError(f"{url} did not answer in {timeout:.1f} s", executed=Executed.NO)
         return found.result()
 
     async def _attend(self, url: str, found: asyncio.Future[CoordinatingNode]) -> None:
-        problem: OrbitError = ConnectError(f"{url} has left", _executed=Executed.NO)
+        problem: OrbitError = ConnectError(f"{url} has left", executed=Executed.NO)
         channel = self._pool.channel(url, retry=False)
         try:
             async with channel.request(_ATTEND.path, _ATTEND, lite.AttendRequest, lite.AttendResponse) as call:

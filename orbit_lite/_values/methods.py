@@ -43,7 +43,7 @@ def read_only(function: _Function) -> _Function:
 def refusal(method: str, addressable_type: str, reason: str, code: Status) -> InvocationFailed:
     """Return the error for a call that was refused before the actor's method began."""
     return InvocationFailed(
-        f"{quote(method)} on {quote(addressable_type)} - {reason}", reason=reason, code=code, _executed=Executed.NO
+        f"{quote(method)} on {quote(addressable_type)} - {reason}", reason=reason, code=code, executed=Executed.NO
     )
 
 

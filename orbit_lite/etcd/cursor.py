@@ -62,7 +62,7 @@ class Cursor:
             )
         if response.canceled:  # also together with `created`
             reason = quote(response.cancel_reason) or "no reason given"
-            raise translate(FailedPrecondition(f"etcd cancelled the watch: {reason}", _executed=Executed.NO))
+            raise translate(FailedPrecondition(f"etcd cancelled the watch: {reason}", executed=Executed.NO))
         if self.revision is None:
             self.revision = response.header.revision
         if response.created:  # its header is ahead of the events that a resumed watch has yet to get

@@ -55,14 +55,14 @@ def translate(error: OrbitError) -> OrbitError:
         if text in error.message:
             needs_root = kind is PermissionDenied and error.method == COMPACT.path
             message = f"{quote(error.message)}. {_ONLY_ROOT if needs_root else advice}"
-            refusal = kind(message, _executed=Executed.NO, retryable=kind is Unavailable)
+            refusal = kind(message, executed=Executed.NO, retryable=kind is Unavailable)
             return refusal.at(peer=error.peer, method=error.method)
     if error.code is Status.INVALID_ARGUMENT:
         error.executed = Executed.NO
     elif error.code is Status.RESOURCE_EXHAUSTED:  # a message is too large, or the database is full
         error.retryable = False
         if "database space exceeded" in error.message:  # no refusal: the write that crosses the quota is applied
-            return type(error)(f"{quote(error.message)}. {_FULL}", _executed=error.executed, retryable=False).at(
+            return type(error)(f"{quote(error.message)}. {_FULL}", executed=error.executed, retryable=False).at(
                 peer=error.peer, method=error.method
             )
     elif any(text in error.message for text in _INTERRUPTIONS):

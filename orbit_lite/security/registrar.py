@@ -246,7 +246,7 @@ class Registrar:
         if identity._is_shared:  # it could speak in the name of any voter
             raise ParseError(f"a node of this cluster needs a name of its own, not {identity.name}")
         if self.authority is None or self.lacks:
-            raise Unavailable("the authority is being replaced: try again", _executed=Executed.NO)
+            raise Unavailable("the authority is being replaced: try again", executed=Executed.NO)
         return await asyncio.to_thread(
             self.authority.issue,
             identity,

@@ -180,5 +180,5 @@ class HealthyMembers:
                     refused.add(url)
                 if len(refused) == len(urls) or loop.time() >= deadline:
                     problem = f"this node does not have the whole log, and no other member answers for it: {error}"
-                    raise StoreFailed(problem, _executed=executed, retryable=executed is Executed.NO) from error
+                    raise StoreFailed(problem, executed=executed, retryable=executed is Executed.NO) from error
             await asyncio.sleep(_PAUSE)

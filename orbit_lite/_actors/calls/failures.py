@@ -113,7 +113,7 @@ def lease_over(node_id: NodeId, reference: AddressableReference, method: str, ex
     """Return the caller's error for a call whose node may not run the actor any more."""
     when = "before it ran" if executed is Executed.NO else "while it ran"
     problem = f"node {node_id} lost the right to run the actor {when}"
-    return LeaseExpired(f"{quote(method)} on {quote(str(reference))}: {problem}", _executed=executed)
+    return LeaseExpired(f"{quote(method)} on {quote(str(reference))}: {problem}", executed=executed)
 
 
 def failure_kind(error: BaseException, *, is_away: bool = False) -> str:

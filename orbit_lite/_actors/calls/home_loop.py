@@ -60,7 +60,7 @@ class HomeLoop:
         """Build the error for a call that was made in another event loop, and cannot be passed to the node's loop."""
         if self._why_closed:
             return DrainingError(self._why_closed)
-        return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", _executed=Executed.NO)
+        return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", executed=Executed.NO)
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
         """Await `begin()` in the node's event loop, from another loop, and return its result.
@@ -94,7 +94,7 @@ class HomeLoop:
             await asyncio.wait([answer], timeout=timeout)
             if turn.acquire(blocking=False):
                 problem = f"the node's event loop is blocked or has ended: it did not take the call in {timeout:g} s"
-                raise TimeoutError(problem, _executed=Executed.NO)
+                raise TimeoutError(problem, executed=Executed.NO)
             while not answer.done():
                 await asyncio.wait([answer], timeout=_GRACE)
                 if not (is_accepted_work() and self._loop.is_running()):

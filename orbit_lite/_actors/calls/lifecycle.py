@@ -32,7 +32,6 @@ from orbit_lite.errors import (
     LeaseExpired,
     OrbitError,
     UniqueViolation,
-    _as_passed,
     quote,
 )
 from orbit_lite.model import Life, Records
@@ -274,8 +273,7 @@ class Lifecycle:
                 refusal = InvocationFailed.of(call.method, self._type.name, error.reason)
                 refusal.executed = Executed.NO
             else:
-                # The class may be the user's, which need not take `_executed`.
-                refusal = _as_passed(type(error)(error.message, executed=Executed.NO, retryable=error.retryable))
+                refusal = type(error)(error.message, executed=Executed.NO, retryable=error.retryable)
                 if isinstance(error, UniqueViolation):
                     refusal.metadata = error.particulars
                     refusal.complete()

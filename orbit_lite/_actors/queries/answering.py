@@ -146,7 +146,7 @@ class Queries:
             if not limit.expired():
                 raise
             problem = f"the query of {quote(name)} did not end in {timeout:g} s"
-            raise TimeoutError(problem, _executed=Executed.NO) from error
+            raise TimeoutError(problem, executed=Executed.NO) from error
 
     async def _find(self, records: Records, filler: Filler, search: Search, timeout: float) -> Found:
         loop = asyncio.get_running_loop()

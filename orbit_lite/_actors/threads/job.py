@@ -235,7 +235,7 @@ class Job:
             raise self._refusal(Executed.NO)
 
     def _refusal(self, executed: Executed) -> CommitRefused:
-        return CommitRefused(f"{self.call} has ended, so its thread calls nobody", _executed=executed, retryable=False)
+        return CommitRefused(f"{self.call} has ended, so its thread calls nobody", executed=executed, retryable=False)
 
     async def serve(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
         """Run async work that the job's thread has requested, such as an actor call, and return its result.

@@ -149,7 +149,7 @@ class Commits:
     def check_alive(self) -> None:
         """Raise CommitRefused if the activation has ended."""
         if not self.is_alive:
-            raise CommitRefused(f"{quote(str(self._host.reference))} is activated anew", _executed=Executed.NO)
+            raise CommitRefused(f"{quote(str(self._host.reference))} is activated anew", executed=Executed.NO)
 
     def lose(self, reason: str) -> None:
         """End the actor's activation because its changes cannot be saved, and log `reason` as a warning.

@@ -64,7 +64,7 @@ class Fences:
         _, problem = await gather(self.hold(request), self._tell_others(request, is_release=False))
         if problem:
             await gather(self.release(request), self._tell_others(request, is_release=True, patience=0))
-            raise ClusterError(f"nothing has changed: {problem}", _executed=Executed.NO)
+            raise ClusterError(f"nothing has changed: {problem}", executed=Executed.NO)
         try:
             yield request.epochs
         finally:

@@ -434,7 +434,7 @@ class FallbackJournal(HoldingJournal):
 
 def _moving() -> StoreFailed:
     problem = "this node cannot keep the log any more, so its actors move to other nodes"
-    return StoreFailed(problem, _executed=Executed.NO, retryable=True)
+    return StoreFailed(problem, executed=Executed.NO, retryable=True)
 
 
 def _has_room(folder: Path) -> bool:

@@ -127,7 +127,7 @@ def _error(parts: list[Any]) -> OrbitError:
     kind = kind_of(orb_code) or OrbitError
     error = kind.__new__(kind)
     OrbitError.__init__(
-        error, message, code=Status(code), _executed=Executed(executed), retryable=retryable, metadata=particulars
+        error, message, code=Status(code), executed=Executed(executed), retryable=retryable, metadata=particulars
     )
     error.orb_code = orb_code
     error.complete()

@@ -23,9 +23,12 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, InvocationError
 from orbit_lite.rpc import status_of
 
-__all__ = ["read_error", "write_error"]
+__all__ = ["read_error", "write_error", "write_handlers_error"]
 
 _PREFIXES: dict[type[OrbitError], str] = {DrainingError: "draining: ", OverloadedError: "overloaded: "}
+#: The `platform` of a reply whose kind of error would say the wrong thing about whether the call ran. Clients that do
+#: not know these values take the reply for one of Orbit-RS, and conclude MAYBE.
+_REFUSED, _IN_DOUBT = f"{PLATFORM}/refused", f"{PLATFORM}/may-have-run"
 
 
 def write_error(error: BaseException) -> InvocationError:
@@ -39,10 +42,17 @@ def write_error(error: BaseException) -> InvocationError:
     if error.executed is not Executed.NO and _from_text(error.prefix).executed is Executed.NO:
         # For example, a call that was cut off while it ran. The prefix "Cluster error: " would say that nothing ran.
         return InvocationError(error.message)
-    for kind, prefix in _PREFIXES.items():
-        if isinstance(error, kind):
-            return InvocationError(error.prefix + prefix + error.message)
-    return InvocationError(error.description)
+    return InvocationError(_as_text(error))
+
+
+def write_handlers_error(error: BaseException) -> InvocationError:
+    """Like `write_error`, for a user's handler. It may refuse a call with any kind of error, or fail with any."""
+    if not isinstance(error, OrbitError):
+        return write_error(error)
+    text, is_refused = _as_text(error), error.executed is Executed.NO
+    if is_refused == (_from_text(text).executed is Executed.NO):
+        return InvocationError(text)
+    return InvocationError(text, platform=_REFUSED if is_refused else _IN_DOUBT)
 
 
 def read_error(
@@ -55,11 +65,20 @@ def read_error(
     """
     error = _from_text(reply.description).at(peer=peer, method=method)
     is_actor_missing = actor is not None and reply.description == f"{AddressableNotFound.prefix}{actor}"
-    if reply.platform != PLATFORM and not is_actor_missing:
+    if reply.platform in (_REFUSED, _IN_DOUBT):
+        error.executed = Executed.NO if reply.platform == _REFUSED else Executed.MAYBE
+    elif reply.platform != PLATFORM and not is_actor_missing:
         error.retryable = False
         if error.executed is Executed.NO:
             error.executed = Executed.MAYBE
     return error
+
+
+def _as_text(error: OrbitError) -> str:
+    for kind, prefix in _PREFIXES.items():
+        if isinstance(error, kind):
+            return error.prefix + prefix + error.message
+    return error.description
 
 
 def _from_text(description: str) -> OrbitError:

@@ -26,7 +26,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import Commit
 from orbit_lite.raft import ProposalLost
-from orbit_lite.rpc import PermissionDenied, TransportConfig
+from orbit_lite.rpc import PermissionDenied, TransportConfig, current_call
 from orbit_lite.services import OrbitTransactionService
 from orbit_lite.services.transactions.service import MAX_TARGETS
 from orbit_proto.orbit.transactions import BroadcastMessageRequest, TransactionMessageRequest, TransactionServiceStub
@@ -77,6 +77,13 @@ def raising(make_error):
     return work
 
 
+def refusing(make_error):
+    async def work(target):
+        raise current_call().refuse(make_error("the majority is away"))
+
+    return work
+
+
 async def send(sender):
     with pytest.raises(OrbitError) as raised:
         await sender.send_message(ALICE, COMMIT)
@@ -96,16 +103,17 @@ REFUSALS = {
     "stated MAYBE": (partial(PermissionDenied, executed=MAYBE), AuthenticationError, MAYBE),
     "stated YES": (partial(ClusterError, executed=YES), ClusterError, MAYBE),
     "a quoted prefix": (lambda text: OrbitError(f"Cluster error: {text}"), ClusterError, MAYBE),
-    "ClusterError": (ClusterError, ClusterError, NO),
-    "DrainingError": (DrainingError, ClusterError, NO),
-    "AddressableNotFound": (AddressableNotFound, AddressableNotFound, NO),
+    "ClusterError": (ClusterError, ClusterError, MAYBE),
+    "stated NO": (partial(ClusterError, executed=NO), ClusterError, MAYBE),
+    "DrainingError": (DrainingError, ClusterError, MAYBE),
+    "AddressableNotFound": (AddressableNotFound, AddressableNotFound, MAYBE),
     "InvocationFailed": (InvocationFailed, InvocationFailed, YES),
 }
 
 
 @pytest.mark.parametrize("refusal", REFUSALS)
 @pytest.mark.parametrize("deliver", [send, broadcast])
-async def test_a_refusal_says_no_only_if_the_handlers_error_does_also_when_it_is_repeated(bank, deliver, refusal):
+async def test_a_handlers_error_never_says_no_also_when_it_is_repeated(bank, deliver, refusal):
     make_error, kind, executed = REFUSALS[refusal]
     await bank.start(raising(make_error))
     sender = await bank.sender()
@@ -115,13 +123,29 @@ async def test_a_refusal_says_no_only_if_the_handlers_error_does_also_when_it_is
         assert error.message == "Transaction message failed: the majority is away"
 
 
+@pytest.mark.parametrize(
+    ("raised", "kind"),
+    [(ClusterError, ClusterError), (DrainingError, ClusterError), (AddressableNotFound, AddressableNotFound)],
+)
+@pytest.mark.parametrize("deliver", [send, broadcast])
+async def test_a_refusal_says_no_also_when_it_is_repeated(bank, deliver, raised, kind):
+    await bank.start(refusing(raised))
+    sender = await bank.sender()
+    for _ in range(2):
+        error = await deliver(sender)
+        assert (type(error), error.executed) == (kind, NO)
+
+
 @pytest.mark.parametrize("count", [20, pytest.param(MAX_TARGETS, marks=pytest.mark.slow)])
 async def test_each_target_of_a_broadcast_has_its_own_outcome(bank, count):
     outcomes = None, NO, MAYBE
+    shared = ClusterError("no")
 
     async def work(target):
         if (executed := outcomes[int(str(target.key)) % 3]) is not None:
-            raise ClusterError("no", executed=executed)
+            error = current_call().refuse(shared) if executed is NO else shared
+            await asyncio.sleep(0)  # the other targets raise the same object meanwhile
+            raise error
 
     await bank.start(work)
     targets = [AddressableReference.of("Account", number) for number in range(count)]
@@ -143,7 +167,7 @@ async def test_a_refusal_after_a_restart_says_maybe_if_an_earlier_attempt_has_re
     await has_begun.wait()
     bank.server.close()
     await bank.server.wait_closed()
-    await bank.start(raising(AddressableNotFound))
+    await bank.start(refusing(AddressableNotFound))
     error = await failure
     assert (type(error), error.executed) == (AddressableNotFound, MAYBE)
 
@@ -154,7 +178,7 @@ async def test_a_refusal_keeps_its_no_if_no_earlier_attempt_was_sent(bank, deliv
     failure = asyncio.create_task(deliver(sender))
     while not (await sender.get_stats()).total_errors:  # noqa: ASYNC110  # a failed dial has no event
         await asyncio.sleep(0.01)
-    await bank.start(raising(AddressableNotFound))
+    await bank.start(refusing(AddressableNotFound))
     error = await failure
     assert (type(error), error.executed) == (AddressableNotFound, NO)
 
@@ -163,7 +187,7 @@ async def test_a_broadcast_that_is_repeated_for_one_target_keeps_the_no_of_anoth
     timeouts = [TimeoutError("the database is slow")]
 
     async def work(target):
-        raise timeouts.pop() if target == ALICE and timeouts else DrainingError("the node stops")
+        raise timeouts.pop() if target == ALICE and timeouts else current_call().refuse(DrainingError("the node stops"))
 
     await bank.start(work)
     sender = await bank.sender(TransportConfig(attempt_timeout=10))

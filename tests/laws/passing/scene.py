@@ -8,7 +8,7 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite import Channel, ConnectionPool, GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, Server
-from orbit_lite.rpc import AsgiServer, in_thread
+from orbit_lite.rpc import AsgiServer, current_call, in_thread
 from orbit_lite.services import raft_services
 from orbit_lite.storage import MemoryLogStore
 from tests.rpc.web.hosting import hosted
@@ -69,6 +69,15 @@ def raising(error):
 
     async def work():
         raise error
+
+    return work
+
+
+def refusing(error):
+    """Return a handler's work that refuses its call with the error."""
+
+    async def work():
+        raise current_call().refuse(error)
 
     return work
 

@@ -14,10 +14,12 @@ from orbit_lite.rpc import (
     PermissionDenied,
     Unauthenticated,
     Unavailable,
+    Unimplemented,
+    current_call,
     deadline_scope,
     rpc_error,
 )
-from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, failure_of, nothing, notify, raising, try_to
+from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, failure_of, nothing, notify, raising, refusing, try_to
 
 NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
 
@@ -25,40 +27,42 @@ NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
 
 
 @pytest.mark.parametrize(
-    ("error", "executed"),
+    ("error", "raised", "refused"),
     [
-        (Unauthenticated("no token"), NO),
-        (NotLeader("ask b", leader=NodeId("b")), NO),
-        (Unavailable("not now", metadata={"orbit-executed": "no"}), NO),
-        (Unavailable("not now", executed=NO), NO),
-        (LoadShed("not now", executed=NO), NO),
-        (rpc_error(NotFound.code, "no note", executed=NO), NO),
-        (PermissionDenied("no receipt", executed=YES), YES),
-        (NotLeader("no receipt", executed=MAYBE), MAYBE),
-        (NotFound("no receipt", executed=MAYBE), MAYBE),
+        (Unauthenticated("no token"), MAYBE, NO),
+        (Unimplemented("no receipts"), MAYBE, NO),
+        (NotLeader("ask b", leader=NodeId("b")), MAYBE, NO),
+        (Unavailable("not now"), MAYBE, NO),
+        (Unavailable("not now", metadata={"orbit-executed": "no", "orbit-refused": PAY}), MAYBE, NO),
+        (Unavailable("not now", executed=NO), MAYBE, NO),
+        (LoadShed("not now"), MAYBE, NO),
+        (NotFound("no note"), YES, NO),
+        (rpc_error(NotFound.code, "no note", executed=NO), MAYBE, NO),
+        (PermissionDenied("no receipt", executed=YES), YES, YES),
+        (NotLeader("no receipt", executed=MAYBE), MAYBE, MAYBE),
+        (NotFound("no receipt", executed=MAYBE), MAYBE, MAYBE),
     ],
     ids=repr,
 )
-async def test_what_a_handler_raises_itself_is_its_own_word(scene, error, executed):
-    mail = await scene.mail(raising(LoadShed("too much mail", executed=NO)))
-
-    async def work():
-        await try_to(notify(mail))
-        raise error
-
-    assert (await scene.failure(Service(work), retries=False)).executed is executed
+async def test_a_handlers_own_error_says_no_only_by_refuse(scene, error, raised, refused):
+    before = dict(vars(error))
+    for work, executed in (raising, raised), (refusing, refused), (raising, raised):
+        assert (await scene.failure(Service(work(error)), retries=False)).executed is executed
+    assert vars(error) == before
 
 
-async def test_executed_counts_more_than_copied_metadata(scene):
-    mail = await scene.mail(raising(LoadShed("too much mail", executed=NO)))
+async def test_a_refusal_may_have_the_metadata_of_another_call(scene):
+    mail = await scene.mail(refusing(LoadShed("too much mail")))
 
     async def work():
         try:
             await notify(mail)
         except LoadShed as error:
-            raise Unavailable("nothing was booked", metadata=error.metadata, executed=NO) from error
+            raise current_call().refuse(Unavailable("nothing was booked", metadata=error.metadata)) from error
 
-    assert (await scene.failure(Service(work), retries=False)).executed is NO
+    error = await scene.failure(Service(work), retries=False)
+    assert error.executed is NO
+    assert [value for name, value in error.metadata if name == "orbit-refused"] == [PAY]
 
 
 async def test_the_library_never_speaks_for_a_handler(scene):
@@ -73,7 +77,7 @@ async def test_the_library_never_speaks_for_a_handler(scene):
 
 
 async def test_a_handler_of_the_drop_in_may_copy_trailers(scene):
-    mail = await scene.serve(Service(raising(LoadShed("too much mail", executed=NO)), NOTIFY))
+    mail = await scene.serve(Service(refusing(LoadShed("too much mail")), NOTIFY))
     channel = await scene.enter_async_context(grpcio.aio.insecure_channel(mail.removeprefix("http://")))
 
     async def pay(request, context):
@@ -97,7 +101,7 @@ async def test_a_handler_of_the_drop_in_may_copy_trailers(scene):
 
 @pytest.mark.parametrize("waits", [True, False])
 async def test_a_guard_passes_a_refusal_as_not_executed(scene, caplog, waits):
-    login = await scene.mail(raising(Unauthenticated("the token has expired")))
+    login = await scene.mail(refusing(Unauthenticated("the token has expired")))
     refusal = await failure_of(login, Service(nothing, NOTIFY))
 
     def guard(call):
@@ -111,48 +115,29 @@ async def test_a_guard_passes_a_refusal_as_not_executed(scene, caplog, waits):
 
 @pytest.mark.parametrize(("path", "executed"), [("/orbit.lite.Example/Forward", NO), ("/orbit.shop.Orders/Pay", MAYBE)])
 async def test_only_a_nodes_service_forwards_a_refusal(scene, path, executed):
-    home = await scene.mail(raising(Unauthenticated("not a member")))
+    home = await scene.mail(refusing(Unauthenticated("not a member")))
     assert (await scene.failure(Service(lambda: notify(home), path))).executed is executed
 
 
-# ---------------------------------------------------------------- the first command
+# ---------------------------------------------------------------- a command of Raft
 
 
-@pytest.mark.parametrize("steps", [["propose"], ["read"], ["read elsewhere", "propose"]], ids=", ".join)
+@pytest.mark.parametrize("refuses", [False, True])
+@pytest.mark.parametrize("step", ["propose", "read"])
 @pytest.mark.parametrize("way", WAYS)
-async def test_not_leader_before_any_work_means_not_executed(scene, way, steps):
+async def test_not_leader_means_not_executed_only_by_refuse(scene, way, step, refuses):
     stopped = await scene.stopped_member()
-    (running,) = await scene.members(["other"])
-    work = {"propose": lambda: stopped.propose("total", b"1"), "read": stopped.read, "read elsewhere": running.read}
-
-    async def take_steps():
-        with deadline_scope(None):
-            for step in steps:
-                await work[step]()
-
-    error = await scene.failure(Service(take_steps, way=way), retries=False)
-    assert isinstance(error, NotLeader)
-    assert error.executed is NO
-
-
-async def test_a_call_of_a_guard_is_no_work_of_the_handler(scene):
-    stopped = await scene.stopped_member()
-    login = await scene.mail(nothing)
-    payments = Service(lambda: stopped.propose("total", b"1"))
-    assert (await scene.failure(payments, retries=False, guard=lambda _: notify(login))).executed is NO
-
-
-async def test_a_request_of_raft_is_no_work_of_the_handler(scene):
-    """A follower asks the leader for its read, in a task that the handler's task has started."""
-    stopped = await scene.stopped_member()
-    members = await scene.members("ab")
 
     async def work():
-        for member in members:
-            await member.read()
-        await stopped.propose("total", b"1")
+        with deadline_scope(None):
+            try:
+                await (stopped.read() if step == "read" else stopped.propose("total", b"1"))
+            except NotLeader as error:
+                raise (current_call().refuse(error) if refuses else error) from None
 
-    assert (await scene.failure(Service(work), retries=False)).executed is NO
+    error = await scene.failure(Service(work, way=way), retries=False)
+    assert isinstance(error, NotLeader if refuses else Unavailable)
+    assert error.executed is (NO if refuses else MAYBE)
 
 
 async def by_channel(scene, url):
@@ -263,14 +248,3 @@ async def test_a_thousand_failures_log_few_lines(scene, caplog):
     await asyncio.gather(*[try_to(channel.unary_unary(PAY, b"", bytes)) for _ in range(1000)])
     windows = 1 + (loop.time() - began) // 10
     assert 1 <= sum(PAY in line for line in caplog.messages) <= 10 * windows
-
-
-@pytest.mark.parametrize("first", ["propose", "read"])
-async def test_a_refusal_that_the_handler_has_caught_is_no_work(scene, first):
-    stopped = await scene.stopped_member()
-
-    async def work():
-        await try_to(stopped.read() if first == "read" else stopped.propose("total", b"1"))
-        await stopped.propose("total", b"1")
-
-    assert (await scene.failure(Service(work), retries=False)).executed is NO

@@ -9,8 +9,16 @@ from grpclib.events import SendRequest, listen
 
 from orbit_lite import BalancedChannel, Channel, ConnectionPool, Executed, grpcio
 from orbit_lite.raft import NotLeader
-from orbit_lite.rpc import Aborted, BlockingChannel, Cardinality, ResourceExhausted, Unauthenticated, Unavailable
-from tests.laws.passing.scene import NOTIFY, WAYS, Service, failure_of, nothing, notify, raising, try_to
+from orbit_lite.rpc import (
+    Aborted,
+    BlockingChannel,
+    Cardinality,
+    ResourceExhausted,
+    Unauthenticated,
+    Unavailable,
+    current_call,
+)
+from tests.laws.passing.scene import NOTIFY, WAYS, Service, failure_of, nothing, notify, refusing, try_to
 
 NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
 
@@ -164,13 +172,13 @@ async def test_a_guard_keeps_the_no(scene, mail, says):
 async def test_a_handler_may_raise_the_instance_that_an_interceptor_has_raised_for_another_call(scene, mail):
     no_token = Unauthenticated("no token")
     assert (await scene.failure(Service(lambda: by_channel(mail, no_token)))).executed is MAYBE
-    assert (await scene.failure(Service(raising(no_token)))).executed is NO
+    assert (await scene.failure(Service(refusing(no_token)))).executed is NO
 
 
-async def test_a_handler_that_catches_the_error_may_state_no(scene, mail):
+async def test_a_handler_that_catches_the_error_may_refuse(scene, mail):
     async def work():
         await try_to(by_channel(mail, REFUSALS["argument"]()))
-        raise Unavailable("nothing was booked", executed=NO)
+        raise current_call().refuse(Unavailable("nothing was booked"))
 
     assert (await scene.failure(Service(work), retries=False)).executed is NO
 
@@ -189,7 +197,7 @@ async def test_a_handlers_own_error_keeps_its_no_if_an_interceptor_raises_it_aga
     async def work():
         channel = Channel.from_url(mail, interceptors=[RaisingAgain])
         async with channel, channel.request(NOTIFY, Cardinality.UNARY_UNARY, bytes, bytes):
-            raise Unavailable("nothing was booked", executed=NO)
+            raise current_call().refuse(Unavailable("nothing was booked"))
 
     assert (await scene.failure(Service(work), retries=False)).executed is NO
 

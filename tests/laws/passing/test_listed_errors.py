@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import ConnectionPool, Executed, OrbitClient, OrbitError, OrbitNode, actor, workflow
 from orbit_lite._actors.raised import read_exception, write_exception
-from orbit_lite.rpc import Unauthenticated, Unavailable
+from orbit_lite.rpc import Unauthenticated, Unavailable, current_call
 from tests.laws.passing.scene import WAYS, Service, failure_of, nothing
 
 NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
@@ -103,11 +103,12 @@ async def test_a_guard_keeps_the_no(scene, node):
     assert error.executed is NO
 
 
-async def test_a_handler_that_catches_the_error_sees_its_no_and_may_state_no(scene, node):
+async def test_a_handler_that_catches_the_error_sees_its_no_and_may_refuse(scene, node):
     async def work():
         with pytest.raises(Unavailable) as raised:
             await by_call(node, "no")
-        raise Unavailable("nothing was booked", executed=raised.value.executed) from raised.value
+        assert raised.value.executed is NO
+        raise current_call().refuse(Unavailable("nothing was booked")) from raised.value
 
     assert (await scene.failure(Service(work), retries=False)).executed is NO
 

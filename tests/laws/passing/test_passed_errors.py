@@ -14,7 +14,7 @@ import pytest
 from orbit_lite import BreakerOpen, ConnectionPool, Executed, LoadShed, OrbitError
 from orbit_lite.raft import NotLeader
 from orbit_lite.rpc import Status, Unavailable, current_call, rpc_error
-from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, notify, raising, try_to
+from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, notify, raising, refusing, try_to
 
 ANSWERS = {"INVALID_ARGUMENT", "NOT_FOUND", "ALREADY_EXISTS", "FAILED_PRECONDITION", "ABORTED", "DATA_LOSS"}
 
@@ -27,12 +27,12 @@ class Inner(NamedTuple):
 
 
 async def refused_with(error, scene):
-    mail = await scene.mail(raising(error))
+    mail = await scene.mail(refusing(error) if error.executed is Executed.NO else raising(error))
     return Inner(partial(notify, mail), (NOTIFY, mail.endpoint.url))
 
 
 def shed(scene):
-    return refused_with(LoadShed("too much mail", metadata={"orbit-executed": "no", "retry-after": "30"}), scene)
+    return refused_with(LoadShed("too much mail", metadata={"retry-after": "30"}), scene)
 
 
 def remote_follower(scene):
@@ -100,6 +100,10 @@ def anew(error):
     raise type(error)(error.message, code=error.code, executed=Executed.MAYBE) from error
 
 
+def with_its_executed(error):
+    raise Unavailable("no receipt", executed=error.executed) from error
+
+
 def with_its_metadata(error):
     raise Unavailable("no receipt", metadata=dict(error.metadata))
 
@@ -134,7 +138,7 @@ async def test_a_passed_error_tells_the_truth(scene, caplog, way, inner):
 
 
 @pytest.mark.parametrize(
-    "handle", [anew, with_its_metadata, from_its_parts, with_its_trailers, itself_with_its_trailers]
+    "handle", [anew, with_its_executed, with_its_metadata, from_its_parts, with_its_trailers, itself_with_its_trailers]
 )
 @pytest.mark.parametrize("inner", ["UNAUTHENTICATED", "LoadShed", "NotLeader of a server", "read"])
 @pytest.mark.parametrize("way", WAYS)
@@ -152,5 +156,5 @@ async def test_what_a_handler_takes_from_an_error_tells_the_truth(scene, way, in
     error = await scene.failure(payments)
     assert error.executed is not Executed.NO
     assert payments.runs == 1
-    if inner == "LoadShed" and handle is not anew:
+    if inner == "LoadShed" and handle not in (anew, with_its_executed):
         assert dict(error.metadata)["retry-after"] == "30"

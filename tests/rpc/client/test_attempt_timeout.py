@@ -25,6 +25,7 @@ from orbit_lite.rpc import (
     RetryConfig,
     TransportConfig,
     Unavailable,
+    current_call,
     current_deadline,
     deadline_scope,
 )
@@ -176,7 +177,7 @@ async def test_a_call_may_have_run_if_any_attempt_may_have(connect: Any, way: An
     async def time_out_and_refuse(attempt: int) -> None:
         if attempt == 1:
             raise DeadlineExceeded("too slow")
-        raise OverloadedError("not now", executed=Executed.NO)
+        raise current_call().refuse(OverloadedError("not now"))
 
     ends = await connect(time_out_and_refuse, LONG, retries=1)
     with pytest.raises(OverloadedError) as caught:

@@ -38,7 +38,8 @@ from orbit_lite.model import (
     Target,
     Unicast,
 )
-from orbit_lite.rpc import Cancelled, Channel, Method, RpcError, ServerConfig, current_call
+from orbit_lite.rpc import Cancelled, Channel, Metadata, Method, RpcError, ServerConfig, current_call, status_of
+from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.services import OrbitConnectionService
 from orbit_lite.services.actors.connection import OPEN_STREAM
 from orbit_lite.testing import strategies
@@ -247,7 +248,8 @@ async def test_errors_raised_for_the_caller_travel_as_text(error: Exception, des
         raise error
 
     answer = await one_answer(OrbitConnectionService(NODE, handler(fail)), invocation())
-    assert answer == InvocationError(description, "orbit-lite")
+    platform = "orbit-lite/may-have-run" if error.executed is Executed.NO else "orbit-lite"
+    assert answer == InvocationError(description, platform)
 
 
 @pytest.mark.parametrize("kind", [ValueError, RecursionError, MemoryError, asyncio.CancelledError, GeneratorExit])
@@ -512,7 +514,9 @@ async def test_the_headers_come_before_the_first_request(connect):
 async def test_a_drain_refuses_new_calls_finishes_running_ones_and_ends_the_stream() -> None:
     gates = Gates()
     service, wire = OrbitConnectionService(NODE, Handler(gates), max_concurrent=2), Wire()
-    serving = asyncio.create_task(service.serve_stream(wire))
+    call = CallContext(OPEN_STREAM, Peer(), Metadata())
+    with call_scope(call):
+        serving = asyncio.create_task(service.serve_stream(wire))
     wire.call(1, "running")
     await settle()
     draining = asyncio.create_task(service.drain(60.0))
@@ -527,7 +531,8 @@ async def test_a_drain_refuses_new_calls_finishes_running_ones_and_ends_the_stre
     assert await draining == 0
     with pytest.raises(DrainingError) as ended:
         await serving
-    assert ended.value.metadata == (("orbit-executed", "no"),)
+    with call_scope(call):
+        assert ("orbit-executed", "no") in status_of(ended.value).metadata
     assert wire.answers.get_nowait().content == InvocationResponse('"done"')
 
 

@@ -77,7 +77,7 @@ class Replica:
         self.calls += 1
         await self.gate.wait()
         if self.error is not None:
-            raise self.error
+            raise call.context.refuse(self.error) if self.error.executed is Executed.NO else self.error
         await call.send_message(self.name.encode())
 
     def __mapping__(self) -> dict[str, Handler]:
@@ -423,7 +423,7 @@ async def test_outlier_detection_of_a_service_config_counts_every_error(start: A
 @pytest.mark.parametrize("kind", [Cardinality.UNARY_UNARY, Cardinality.UNARY_STREAM])
 @pytest.mark.parametrize(
     ("error", "rules"),
-    [(LoadShed("busy", metadata={"orbit-executed": "no"}), {}), (Unavailable("down"), {"retryPolicy": RETRY})],
+    [(LoadShed("busy"), {}), (Unavailable("down"), {"retryPolicy": RETRY})],
 )
 async def test_a_retry_goes_elsewhere(start: Any, kind: Cardinality, error: OrbitError, rules: Any) -> None:
     a, b = await start("a"), await start("b")
