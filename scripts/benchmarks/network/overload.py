@@ -6,9 +6,11 @@ each scene, a quiet client makes two cheap calls a second, and a health probe co
 The columns count the load's calls by their outcome. `last 10 s` has the answers a second at the scene's end. For the
 probes and the quiet client, they give the percentage that is answered within 5 s, and the median seconds.
 
-Handlers hold the loop by `time.sleep`, so the scenes need little CPU and run side by side. `--case` chooses scenes,
-also "chatty" and "slight", which run only then. `--seconds` has no effect, since the outcome depends on the length of
-an overload.
+Handlers hold the loop by `time.sleep`, so the scenes need little CPU and run side by side. In the scenes "pool", they
+queue for asyncpg's ten connections to a PostgreSQL of their own, which can then answer 13.3 calls a second.
+
+`--case` chooses scenes, also "chatty" and "slight", which run only then. `--seconds` has no effect, since the outcome
+depends on the length of an overload.
 """
 
 from __future__ import annotations
@@ -25,10 +27,12 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+from benchmarks.actors.postgres import missing
 from benchmarks.cluster.failover import OTHER
 from benchmarks.network.overload_scenes import DEFAULT_SCENES, HOST, QUICK, SCENES
 from benchmarks.processes import ROOT, Contender, Process, SideFailed
 from benchmarks.run import OURS, REFERENCE, Run, Step
+from orbit_lite.testing.postgres import LocalPostgres
 
 SCENARIO = "overload"
 _SIDE = "benchmarks.network.overload_side"
@@ -68,6 +72,9 @@ def overload(run: Run) -> Iterator[Step]:
     if shutil.which("nginx") is None:
         names = [name for name in names if SCENES[name].nginx is None]
         run.results.note(SCENARIO, OURS, "the scenes with nginx are left out: there is no such program")
+    if reason := missing():
+        names = [name for name in names if SCENES[name].queries.pool is None]
+        run.results.note(SCENARIO, OURS, f"the scenes with a pool are left out: {reason}")
     for _ in range(run.repeats):
         yield SCENARIO, partial(_score_all, run, names, contenders)
 
@@ -86,11 +93,12 @@ def _score_all(run: Run, names: list[str], contenders: list[Contender]) -> None:
 def _score(name: str, contender: Contender, *, is_quick: bool) -> dict[str, float]:
     its_own_code = {"PYTHONPATH": str(ROOT / "scripts"), "PYTHONSAFEPATH": "1"}
     with ExitStack() as stack:
+        database = None if SCENES[name].queries.pool is None else stack.enter_context(LocalPostgres()).url
         server = Process(contender.python, _SIDE, variables=its_own_code if contender.name == OTHER else None)
         stack.callback(server.end)
         client = Process(sys.executable, _SIDE)
         stack.callback(client.end)
-        backend = server.ask("serve", kind=contender.kind)
+        backend = server.ask("serve", kind=contender.kind, database=database)
         port = backend["port"]
         if SCENES[name].nginx is not None:
             port = stack.enter_context(_nginx(port, keeps_connections=SCENES[name].nginx == "keeps"))

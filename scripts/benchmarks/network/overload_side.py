@@ -11,14 +11,25 @@ import signal
 import statistics
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
 from grpclib.const import Cardinality, Handler
 
-from benchmarks.network.overload_scenes import EXPORT, HEALTH, HOST, LOOK, SCENES, WORK, WORK_LATER, Scene
+from benchmarks.network.overload_scenes import (
+    EXPORT,
+    HEALTH,
+    HOST,
+    LOOK,
+    OTHER_WORK,
+    POOL_SIZE,
+    SCENES,
+    WORK,
+    WORK_LATER,
+    Scene,
+)
 from benchmarks.run import OURS
 from benchmarks.side import serve
 from orbit_lite import OrbitError
@@ -26,7 +37,7 @@ from orbit_lite.errors import LoadShed
 from orbit_lite.rpc import Channel, Server
 
 #: The request of a call that costs nothing.
-FREE = b"0 0 0 0"
+FREE = b"0 0 0 0 None 0"
 #: The seconds for which each row of an export holds the loop.
 ROW = 0.03
 #: The timeout of the quiet client and of the probes.
@@ -36,11 +47,12 @@ END = 10
 
 
 class Busy:
-    """A service whose request has four numbers: the scene's `cost`, and the fields of its `queries`."""
+    """A service whose request has the scene's `cost`, the fields of its `queries`, and the end of a hang."""
 
     def __init__(self) -> None:
         self._overslept = 0.0
         self._server: Any = None
+        self._pool: Any = None
 
     def _hold_loop(self, seconds: float) -> None:
         """Sleep for `seconds` on average, also on a machine that wakes the process late."""
@@ -50,13 +62,16 @@ class Busy:
         self._overslept = min(self._overslept + time.monotonic() - began - seconds, 2.0)
 
     async def work(self, request: bytes, context: object = None) -> bytes:
-        cost, queries, wait, work = map(float, request.split())
+        *numbers, pool, hang_ends_at = request.decode().split()
+        cost, queries, wait, work = map(float, numbers)
         if cost:
             self._hold_loop(cost)
-        for _ in range(int(queries)):
-            await asyncio.sleep(wait)
-            if work:
-                self._hold_loop(work)
+        async with self._pool.acquire() if pool == "call" else nullcontext(self._pool) as database:
+            for _ in range(int(queries)):
+                seconds = wait + max(0, float(hang_ends_at) - time.monotonic())
+                await (asyncio.sleep(seconds) if pool == "None" else database.execute("select pg_sleep($1)", seconds))
+                if work:
+                    self._hold_loop(work)
         return b""
 
     async def work_later(self, request: bytes, context: object = None) -> bytes:
@@ -70,7 +85,7 @@ class Busy:
             await asyncio.sleep(0)
 
     def _unary_methods(self) -> dict[str, Any]:
-        return {WORK: self.work, LOOK: self.work, HEALTH: self.work, WORK_LATER: self.work_later}
+        return dict.fromkeys((WORK, *OTHER_WORK, LOOK, HEALTH), self.work) | {WORK_LATER: self.work_later}
 
     def __mapping__(self) -> dict[str, Handler]:
         async def answer(method: Any, call: Any) -> None:
@@ -85,8 +100,11 @@ class Busy:
             mapping[path] = Handler(partial(answer, method), Cardinality.UNARY_UNARY, bytes, bytes)
         return mapping
 
-    async def serve(self, kind: str) -> dict[str, int]:
-        """Start the server of a contender, and return its port and the id of its process."""
+    async def serve(self, kind: str, database: str | None) -> dict[str, int]:
+        """Start the server of a contender, and return its port and the id of its process. `database` is a URL."""
+        if database is not None:
+            asyncpg = importlib.import_module("asyncpg")  # PyPy has none
+            self._pool = await asyncpg.create_pool(database, min_size=POOL_SIZE, max_size=POOL_SIZE)
         if kind == OURS:
             self._server = Server([self])
             await self._server.start(HOST, 0)
@@ -151,7 +169,6 @@ class Clients:
         self._backend = backend
         self._channels = [Channel(HOST, port) for _ in range(scene.channels)]
         self._quiet = Channel(HOST, port)
-        self._request = " ".join(map(str, (scene.cost, *scene.queries))).encode().ljust(scene.size)
         self._random = Random(1)
         self._began = 0.0
 
@@ -194,7 +211,10 @@ class Clients:
 
     async def _work(self, channel: Channel) -> Outcome:
         scene = self._scene
-        return await call(channel, scene.path, self._request, scene.timeout, scene.cancel_after)
+        begin, end = scene.hang or (0, 0)
+        hang_ends_at = self._began + end if time.monotonic() >= self._began + begin else 0
+        request = " ".join(map(str, (scene.cost, *scene.queries, hang_ends_at))).encode().ljust(scene.size)
+        return await call(channel, self._random.choice(scene.paths), request, scene.timeout, scene.cancel_after)
 
     async def _probe(self) -> Outcome:
         async with Channel(HOST, self._backend) as channel:
