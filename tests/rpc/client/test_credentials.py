@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 
-from orbit_lite.rpc import BalancedChannel, Cardinality, Channel, ConnectionPool, MetadataError, current_call
+from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, MetadataError, current_call
 
 PATH = "/test.Echo/Call"
 
@@ -42,35 +42,11 @@ def test_metadata_that_cannot_be_sent_is_refused_at_once() -> None:
 
 
 @pytest.mark.parametrize("tls", [True, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)], ids=["True", "context"])
-@pytest.mark.parametrize("client", ["pool", "balanced", "balanced with a pool", "from_url"])
-async def test_each_client_with_ssl_warns_of_a_grpc_url(
-    caplog: pytest.LogCaptureFixture, client: str, tls: Any
-) -> None:
+async def test_a_pool_with_ssl_knows_each_spelling_of_an_encrypted_address(tls: Any) -> None:
     async with ConnectionPool(ssl=tls) as pool:
-        make: Any = {
-            "pool": pool.channel,
-            "balanced": lambda url: BalancedChannel(url, ssl=tls),
-            "balanced with a pool": lambda url: BalancedChannel(url, pool=pool),
-            "from_url": lambda url: Channel.from_url(url, ssl=tls),
-        }[client]
-        for url in ("http://127.0.0.1:1", "grpc-web+http://127.0.0.1:2", "grpcs://127.0.0.1:3", "unix:/a"):
-            make(url)
-        assert caplog.messages == []
-        make("grpc://127.0.0.1:4")
-    assert [text.partition(",")[0] for text in caplog.messages] == ["calls to grpc://127.0.0.1:4 are not encrypted"]
-
-
-async def test_a_pool_with_ssl_warns_once_for_each_address_without_a_scheme(caplog: pytest.LogCaptureFixture) -> None:
-    async with ConnectionPool(ssl=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)) as pool, ConnectionPool() as plain:
-        for address in ("http://127.0.0.1:1", "https://127.0.0.1:1", "unix:/a"):
-            pool.channel(address)
-        plain.channel("127.0.0.1:1")
-        BalancedChannel("127.0.0.1:1", pool=pool)  # it encrypts such an address
-        assert caplog.messages == []
-        for _ in range(2):
-            assert not pool.channel("127.0.0.1:1").endpoint.tls
-            assert not pool.reserve("127.0.0.1:2").endpoint.tls
-    assert [text.partition(",")[0] for text in caplog.messages] == [
-        "calls to 127.0.0.1:1 are not encrypted",
-        "calls to 127.0.0.1:2 are not encrypted",
-    ]
+        for address in ("127.0.0.1:1", "grpc://127.0.0.1:1", "grpcs://127.0.0.1:1"):
+            assert pool.channel(address).endpoint.url == "https://127.0.0.1:1"
+            assert [one.endpoint for one in pool.stats.endpoints] == ["https://127.0.0.1:1"]
+            await pool.forget(address)
+            assert not pool.stats.endpoints
+        assert not pool.channel("unix:/a").endpoint.tls
