@@ -19,7 +19,7 @@ from grpclib.exceptions import StreamTerminatedError
 
 from orbit_lite import rpc
 from orbit_lite._actors.raised import read_exception, write_exception
-from orbit_lite.errors import ConnectError, Executed
+from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthStub
 from tests.rpc.conftest import PATH, Service
 from tests.rpc.test_grpclib import connected, echo_once
@@ -60,7 +60,7 @@ async def test_a_subclass_of_server_keeps_its_own_attribute_of_that_name():
         assert server._server == "mine"
 
 
-async def test_a_subclass_that_makes_its_own_connections_gets_one_warning(caplog):
+async def test_a_subclass_that_makes_its_own_connections_must_name_their_replacement():
     class Tunnel:
         async def _create_connection(self):
             raise AssertionError
@@ -74,13 +74,12 @@ async def test_a_subclass_that_makes_its_own_connections_gets_one_warning(caplog
 
     async with rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)]) as server:
         await server.start("127.0.0.1", 0)
-        for kind in (rpc.Channel, Lazy, Tunnelled, Tunnelled):
-            async with kind("127.0.0.1", server.port) as channel:
+        for kind, proxy in ((rpc.Channel, None), (Lazy, None), (Tunnelled, False)):
+            async with kind("127.0.0.1", server.port, proxy=proxy) as channel:
                 assert await say(channel) == StringValue("x")
-    [warning] = [record.message for record in caplog.records if record.levelname == "WARNING"]
-    assert "Tunnelled._create_connection never runs" in warning
-    assert "proxy=" in warning
-    assert "server_hostname=" in warning
+    Tunnelled(ssl=True, server_hostname="shop").close()
+    with pytest.raises(ConfigurationError, match=r"Tunnelled\._create_connection .* proxy= or server_hostname="):
+        Tunnelled()
 
 
 # ---------------------------------------------------------------- listeners

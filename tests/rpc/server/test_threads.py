@@ -588,13 +588,13 @@ async def test_a_plain_def_stays_on_the_loop_and_gets_advice_only_if_it_fails(ca
     assert "Health.check is a plain `def`" in caplog.messages[-1]
 
 
-def test_a_plain_generator_gets_advice_at_the_start(caplog):
+def test_a_plain_generator_is_refused_at_the_start():
     class Health(HealthBase):
         def watch(self, request):
             yield HealthCheckResponse()
 
-    Server([Health()])
-    assert "Health.watch is a plain `def`" in caplog.text
+    with pytest.raises(ConfigurationError, match=r"Health\.watch is a plain `def`"):
+        Server([Health()])
 
 
 DJANGO = """

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 import grpclib.const  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError
 
+from orbit_lite.errors import ConfigurationError
+
 if TYPE_CHECKING:
     from orbit_lite.rpc.server.call import ServerCall
 
@@ -23,12 +25,15 @@ _ADVICE = (
 
 
 def handler_of(func: Callable[[Any], Any]) -> Callable[[Any], Awaitable[None]]:
-    """Return the function that serves a call, for a function of `__mapping__`."""
+    """Return the function that serves a call, for a function of `__mapping__`.
+
+    Raises ConfigurationError for a plain generator, which betterproto's own base class would take for an empty stream.
+    """
     if getattr(func, "_is_in_thread", None) is True:  # grpclib's plugin maps the method itself
         return partial(_serve, func)
     method = _plain_def(func)
-    if inspect.isgeneratorfunction(method):  # betterproto's own base class takes it for an empty stream
-        log.warning(_ADVICE, method.__qualname__)
+    if inspect.isgeneratorfunction(method) and not method.__code__.co_flags & inspect.CO_ITERABLE_COROUTINE:
+        raise ConfigurationError(_ADVICE % method.__qualname__)
     return func
 
 
