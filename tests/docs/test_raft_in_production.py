@@ -150,11 +150,7 @@ async def test_growing_shrinking_and_replacing_fail_no_write(members):
         await members.until_status(NAMES[2], ServingStatus.SERVING)
 
 
-async def test_the_guard_admits_only_operators_to_the_admin_service(members, folder):
-    program = (
-        (folder / "member.py").read_text("utf-8").replace("Server(services)", "Server(services, guard=check_operator)")
-    )
-    (folder / "member.py").write_text(f"from operators import check_operator\n{program}", "utf-8")
+async def test_an_operator_changes_the_cluster_and_a_client_cannot(members, folder):
     subprocess.run(["sh", "-c", "umask 077; cat web.key web.crt ca.crt > web.pem"], cwd=folder, check=True)  # noqa: ASYNC221
     await members.found()
 

@@ -52,7 +52,7 @@ def test_a_web_application_can_start_twice(run_recipe, reader, capsys):
 
 def test_a_renewed_token_keeps_repeated_metadata(run_recipe, capsys):
     changes = {
-        "Server([Notes()])": "Server([Notes()], guard=lambda call: print(list(call.metadata.items())))",
+        "Server([Notes()])": "Server([Notes()], guard=lambda call: not print(list(call.metadata.items())))",
         "NoteId(id=number)": "NoteId(id=number), metadata=[('tag', 'a'), ('tag', 'b')]",
     }
     run_recipe("metadata.md", "Renew a token that expires", changes)

@@ -227,7 +227,7 @@ async def test_stand_ins_mocks_and_generators_pass(at):
     class Static:
         __mapping__ = staticmethod(OrbitHealthService().__mapping__)
 
-    await server(at, handlers=iter([Static]), interceptors=iter([note]), guard=MagicMock(return_value=None))
+    await server(at, handlers=iter([Static]), interceptors=iter([note]), guard=MagicMock(return_value=True))
     await app(at, services=iter([OrbitHealthService()]), interceptors=iter([note]))
     await channel(at, port=str(at.port), ssl="", interceptors=iter([note]), metadata=iter([("a", "b")]))
     config = type("Settings", (), asdict(TransportConfig()))()

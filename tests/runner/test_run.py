@@ -106,7 +106,7 @@ async def awaits_its_mail():
 def crashes():
     os._exit(3)
 
-def guard(call):
+def guard(call) -> None:
     if "token" not in call.metadata:
         raise Unauthenticated("no token")
 

@@ -12,9 +12,10 @@ from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import NODE, NODE_OR_NONE
 from orbit_lite.converters._samples import samples_in, samples_to_proto
 from orbit_lite.errors import quote
-from orbit_lite.model import NodeId
+from orbit_lite.model import Identity, NodeId
 from orbit_lite.raft import NotLeader, RaftConsensus
 from orbit_lite.rpc import Unimplemented
+from orbit_lite.rpc.server._grpclib.handlers import for_both_servers
 from orbit_lite.services.callers import refuse_remote
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
@@ -111,6 +112,8 @@ class AddNode(Protocol):
 class RaftAdminService(ClosingService, lite.RaftAdminBase):
     """Lets operators inspect and change one node's Raft consensus.
 
+    A caller whose certificate has only the role `client` may only read the status.
+
     Args:
         allow_remote: whether callers on other machines may change the cluster and copy its data.
         backup: yields the bytes of a backup file, in pieces of at most 1 MiB. None if this node makes no backups.
@@ -145,6 +148,9 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         self._erase = erase
         self._resume = resume
         self._why_no_vote = _why_no_vote  # passed by a node, which promotes learners itself
+
+    def __mapping__(self) -> dict[str, Any]:
+        return for_both_servers(super().__mapping__(), None, Identity.of_certificate)
 
     async def get_raft_status(self, get_raft_status_request: lite.GetRaftStatusRequest) -> lite.GetRaftStatusResponse:
         consensus = self._consensus

@@ -30,7 +30,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import ANSWERS_KEPT, JsonText, NodeId, Outcome, Tentative
 from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
-from orbit_lite.services.callers import AllowCall, check_invocation, check_node
+from orbit_lite.services.callers import Allow, AllowCall, as_rules, check_invocation, check_node
 from orbit_lite.services.streaming import ClosingService
 from orbit_lite.services.transactions._ids import Ids
 from orbit_lite.services.transactions._tracebacks import add_traceback
@@ -122,7 +122,8 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     """The gRPC service through which clients run transactions that this node coordinates.
 
     Args:
-        allow: raises AuthenticationError if the caller may not call a method of an actor type.
+        allow: gets an actor type and a method, and decides whether the caller may call it. Its results mean the same as
+            those of a server's guard, but it must not be asynchronous.
         locate: takes the id of another node, or of a shard (one process of a node). Returns the id and URL by which
             clients reach it, or None.
         caller: returns the name and rights of the current caller; see `Ids`. None makes all callers anonymous.
@@ -131,14 +132,15 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     def __init__(
         self,
         transactions: Transactions,
-        allow: AllowCall | None = None,
+        allow: Allow | None = None,
         locate: Callable[[NodeId], Awaitable[tuple[NodeId, str] | None]] | None = None,
         *,
         caller: Callable[[], tuple[str, str]] | None = None,
+        _rules: AllowCall | None = None,
     ) -> None:
         self._locate = locate
         self._transactions = transactions
-        self._allow = allow
+        self._allow = _rules or as_rules(allow)
         self._caller = caller or (lambda: ("", ""))
         self._clients: dict[int, _Client] = {}
         self._is_draining = False

@@ -1,4 +1,4 @@
-"""No handler runs until each guard has ended without refusing, whatever form the guard has."""
+"""No handler runs until each guard has admitted the call, whatever form the guard has."""
 
 import asyncio
 from contextlib import closing
@@ -15,8 +15,8 @@ APP = "guarded:app"
 SLOW_WAYS = {"run", "workers"}
 DECIDING = ["plain", "coroutine", "forgotten await", "old coroutine", "awaitable", "task", "thread"]
 GENERATORS = ["generator", "async generator", "awaited generator", "context manager", "interceptor"]
-STATUSES = {"raise": "UNAUTHENTICATED", "False": "PERMISSION_DENIED", "crash": "UNKNOWN"}
-STATUSES |= dict.fromkeys(["None", "True", "0", "model"], "OK")
+STATUSES = {"raise": "UNAUTHENTICATED", "True": "OK", "crash": "UNKNOWN"}
+STATUSES |= dict.fromkeys(["False", "None", "0", "1", "name", "model"], "PERMISSION_DENIED")
 ids = map(str, count())
 
 
@@ -47,7 +47,15 @@ async def check_verdicts(cell, kind, forms, verdicts):
 
 
 async def test_a_guard_decides_on_each_kind_of_method(cell, kind):
-    await check_verdicts(cell, kind, ["coroutine", "plain"], ["raise", "False", "None"])
+    await check_verdicts(cell, kind, ["coroutine", "plain"], ["raise", "False", "None", "True"])
+
+
+async def test_none_admits_if_the_guard_is_declared_so(cell):
+    for form, verdict in product(["plain", "coroutine"], STATUSES):
+        metadata = {"id": next(ids), "service": form, "verdict": verdict}
+        outcome = await cell.call(path="/laws.Declared/UNARY_UNARY", metadata=metadata)
+        assert outcome.status == ("OK" if verdict == "None" else STATUSES[verdict]), (form, verdict)
+        assert bool(events_of(cell.served, metadata["id"])) is (outcome.status == "OK")
 
 
 @pytest.mark.slow
@@ -91,9 +99,7 @@ async def test_a_call_that_ends_leaves_a_shared_future_to_other_calls(cell):
 
 
 @pytest.mark.parametrize("form", ["endless", "stubborn"])
-async def test_a_caller_that_leaves_cancels_a_guard_and_no_handler_runs(cell, served, way, form):
-    if (way, form) == ("grpclib", "stubborn"):
-        pytest.skip("grpclib's server runs only the guards of our own services, which catch no cancellation")
+async def test_a_caller_that_leaves_cancels_a_guard_and_no_handler_runs(cell, served, form):
     call_id = next(ids)
     metadata = {"id": call_id, "service": form}
     if cell.caller == "native":

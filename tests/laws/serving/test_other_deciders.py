@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 import pytest
 
 from orbit_lite.converters.actors import write_call
-from orbit_lite.errors import AuthenticationError, OrbitError
+from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OrbitError
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, NodeId, Role
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.security import ClusterCredentials
@@ -24,11 +24,11 @@ NODE, ACCOUNT = NodeId("n1"), AddressableReference.of("Account", "a")
 FULL = "needs the full install"
 
 
-def raises(*_, **__):
+def raises(*_, **__) -> None:
     raise AuthenticationError("not for you")
 
 
-async def coroutine(*_, **__):
+async def coroutine(*_, **__) -> None:
     await asyncio.sleep(0)
     raises()
 
@@ -127,14 +127,15 @@ async def recognise(function, authority):
 
 
 CLIENT = Identity("shop", "till", frozenset({Role.CLIENT}))
+REFUSING = [False, None, 0, 1, "", "ada"]
 #: The results that admit, and the results that refuse.
 DECIDERS = {
-    admit: ([None, True], [False]),
-    allow_on_stream: ([None, True], [False]),
-    allow: ([None, True], [False]),
+    admit: ([True], REFUSING),
+    allow_on_stream: ([True], REFUSING),
+    allow: ([True], REFUSING),
     authenticate: ([CLIENT], [None, False, True]),
     is_revoked: ([False, None], [True]),
-    recognise: ([CLIENT, None], [False]),
+    recognise: ([CLIENT, None], [False, True, 0, "", {}]),
 }
 
 
@@ -143,6 +144,21 @@ async def test_a_plain_result_decides(decider, authority):
     for results, gets_in in zip(DECIDERS[decider], (True, False), strict=True):
         for result in results:
             assert await decider(lambda *_, result=result, **__: result, authority) is gets_in, result
+
+
+@pytest.mark.parametrize("decider", [admit, allow_on_stream, allow])
+async def test_none_admits_only_if_it_is_declared(decider):
+    def undeclared(*_):
+        pass
+
+    for result in [True, *REFUSING]:
+
+        def declared(*_, result=result) -> None:
+            return result
+
+        assert await decider(declared, None) is (result is None or result is True), result
+    with pytest.raises(ConfigurationError, match="undeclared would refuse every call"):
+        await decider(undeclared, None)
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -154,4 +170,12 @@ async def test_no_form_of_a_refusal_admits_and_the_log_names_a_wrong_form(decide
 
 
 async def test_admit_may_wait():
-    assert await admit(lambda *_: asyncio.sleep(0), None)
+    assert await admit(lambda *_: asyncio.sleep(0, True), None)
+
+
+@pytest.mark.parametrize("function", [raises, lambda *_: False])
+async def test_a_refusal_of_admit_has_not_run(function):
+    async with serving(OrbitTransactionService(NODE, admit=function)) as channel:
+        with pytest.raises(OrbitError) as caught:
+            await TransactionServiceStub(channel).send_transaction_message(request())
+    assert caught.value.executed is Executed.NO

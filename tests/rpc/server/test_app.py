@@ -19,7 +19,7 @@ class Echo:
         return dict.fromkeys((ECHO, CHECK), Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes))
 
 
-def check_token(call):
+def check_token(call) -> None:
     if "token" not in call.metadata:
         raise Unauthenticated("no token")
 

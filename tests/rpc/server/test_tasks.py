@@ -24,7 +24,7 @@ async def factory(request):
 async def test_guard_interceptor_and_handler_have_one_task_that_ends_with_the_call(serve, factory, cardinality, waits):
     seen, ended = {}, asyncio.Queue()
 
-    def note(call):
+    def note(call) -> None:
         seen.setdefault(asyncio.current_task(), []).append(call.metadata["number"])
 
     @asynccontextmanager

@@ -99,7 +99,7 @@ async def test_every_kind_of_channel_calls(host, channel):
 
 
 async def test_a_retry_policy_retries_an_immediate_error():
-    def guard(call):
+    def guard(call) -> None:
         if "grpc-previous-rpc-attempts" not in call.metadata:
             raise Unavailable("not yet")
 

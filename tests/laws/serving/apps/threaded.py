@@ -68,7 +68,7 @@ class Bare(Probe):
         return Note()
 
 
-def remember_user(call):
+def remember_user(call) -> None:
     user.set(call.metadata.get("user"))
 
 

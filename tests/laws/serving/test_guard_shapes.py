@@ -1,0 +1,218 @@
+"""A guard admits the right caller and no other, however it is written, wherever it is put, and whoever serves it."""
+
+import asyncio
+import functools
+import socket
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import grpclib.server
+import pytest
+from betterproto.grpc.grpclib_server import ServiceBase as BetterprotoBase
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite import Channel, ConfigurationError, Executed, OrbitError, Server
+from orbit_lite.rpc import AsgiServer, ServerApp, Unauthenticated, in_thread
+from orbit_proto.orbit.shared import HealthCheckRequest, HealthCheckResponse, HealthServiceBase, HealthServiceStub
+
+CHECK = "/orbit.shared.HealthService/Check"
+
+
+def is_good(call, expected="sesame"):
+    assert (call.method.path, call.peer.is_local, call.context.identity, call.asgi_scope) == (CHECK, True, None, None)
+    assert call.deadline is not None
+    return call.metadata.get("token") == expected
+
+
+def check(call, expected="sesame") -> None:
+    if not is_good(call, expected):
+        raise Unauthenticated("a token is needed")
+
+
+async def check_later(call: "ImportedOnlyForTypeCheckers") -> "None":  # noqa: F821
+    await asyncio.sleep(0)
+    check(call)
+
+
+async def is_good_later(call):
+    return is_good(call)
+
+
+def logged(guard):
+    @functools.wraps(guard)
+    def wrapper(call):
+        return guard(call)
+
+    return wrapper
+
+
+def false_without_token(guard):
+    @functools.wraps(guard)  # it copies `-> None`
+    def wrapper(call):
+        return "token" in call.metadata and guard(call)
+
+    return wrapper
+
+
+class Checker:
+    def __call__(self, call) -> None:
+        check(call)
+
+    async def check(self, call) -> None:
+        check(call)
+
+
+GUARDS = {
+    "function": check,
+    "predicate": is_good,
+    "None without a token": lambda call: call.metadata.get("token") and is_good(call),
+    "async": check_later,
+    "async predicate": is_good_later,
+    "partial": functools.partial(check, expected="sesame"),
+    "object": Checker(),
+    "method": Checker().check,
+    "decorated": logged(logged(check_later)),
+    "decorator with False": false_without_token(check),
+    "in a thread": in_thread(check),
+}
+
+
+class Generated(HealthServiceBase):
+    async def check(self, request):
+        return HealthCheckResponse()
+
+
+class ByHand:
+    async def check(self, stream):
+        await stream.recv_message()
+        await stream.send_message(HealthCheckResponse())
+
+    def __mapping__(self):
+        return {CHECK: Handler(self.check, Cardinality.UNARY_UNARY, HealthCheckRequest, HealthCheckResponse)}
+
+
+class OfBetterproto(ByHand, BetterprotoBase):
+    pass
+
+
+def in_a_mixin(base, guard):
+    class Secured:
+        __guard__ = staticmethod(guard)
+
+    @dataclass(slots=True)
+    class Private(Secured, base):
+        pass
+
+    return Private()
+
+
+def on_the_object(base, guard):
+    service = base()
+    service.__guard__ = guard
+    return service
+
+
+def by_a_class_decorator(base, guard):
+    class Private(base):
+        pass
+
+    Private.__guard__ = staticmethod(guard)
+    return Private()
+
+
+SERVERS = {
+    "guard=": lambda guard: Server([Generated()], guard=guard),
+    "ServerApp": lambda guard: Server(ServerApp([Generated()], guard=guard)),
+    "__guard__": lambda guard: Server([in_a_mixin(Generated, guard)]),
+    "grpclib": lambda guard: grpclib.server.Server([in_a_mixin(Generated, guard)]),
+}
+
+
+async def admitted_tokens(server):
+    """Return the tokens that get an answer. Each refusal must say that the call has not run."""
+    sock = socket.create_server(("127.0.0.1", 0))
+    tokens = []
+    async with server, Channel(*sock.getsockname()) as channel:
+        await server.start(sock=sock)
+        for token in ("sesame", "wrong", None):
+            metadata = {"token": token} if token else {}
+            try:
+                await HealthServiceStub(channel).check(HealthCheckRequest(), metadata=metadata, timeout=60)
+            except OrbitError as error:
+                refusal = error
+            else:
+                tokens.append(token)
+                continue
+            assert refusal.executed is Executed.NO
+    return tokens
+
+
+@pytest.mark.parametrize("shape", GUARDS)
+@pytest.mark.parametrize("server", SERVERS)
+async def test_each_shape_admits_only_the_right_token(server, shape):
+    assert await admitted_tokens(SERVERS[server](GUARDS[shape])) == ["sesame"]
+
+
+@pytest.mark.parametrize("attach", [in_a_mixin, on_the_object, by_a_class_decorator])
+@pytest.mark.parametrize("base", [Generated, ByHand, OfBetterproto])
+@pytest.mark.parametrize("server", [Server, grpclib.server.Server], ids=["ours", "grpclib"])
+async def test_each_kind_of_service_keeps_its_guard(server, base, attach):
+    assert await admitted_tokens(server([attach(base, check)])) == ["sesame"]
+
+
+async def test_grpclib_gets_a_service_without_a_guard_as_it_is():
+    service = ByHand()
+    assert grpclib.server.Server(handlers=iter([service]))._mapping == service.__mapping__()
+
+
+@pytest.mark.parametrize("imports", ["orbit_lite, grpclib.server", "grpclib.server, orbit_lite"])
+def test_the_order_of_imports_does_not_matter_to_grpclib(imports):
+    program = f"""
+import asyncio, {imports}
+from grpclib.const import Cardinality, Handler
+from grpclib.testing import ChannelFor
+from betterproto.lib.google.protobuf import Empty
+class Private:
+    def __guard__(self, call):
+        return False
+    def __mapping__(self):
+        return {{"/a.B/C": Handler(print, Cardinality.UNARY_UNARY, Empty, Empty)}}
+async def main():
+    async with ChannelFor([Private()]) as channel:
+        try:
+            await grpclib.client.UnaryUnaryMethod(channel, "/a.B/C", Empty, Empty)(Empty())
+        except grpclib.GRPCError as error:
+            print(error.status.name, type(grpclib.server.__loader__) is type(grpclib.__loader__))
+asyncio.run(main())
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["PERMISSION_DENIED", "True"]
+
+
+def undeclared(call):
+    if "token" not in call.metadata:
+        raise Unauthenticated("a token is needed")
+
+
+class Undeclared:
+    async def __call__(self, call):
+        undeclared(call)
+
+
+@pytest.mark.parametrize("guard", [undeclared, functools.partial(undeclared), Undeclared(), Undeclared().__call__])
+@pytest.mark.parametrize("server", [*SERVERS, "AsgiServer"])
+async def test_a_guard_that_can_never_admit_is_refused_at_the_start(server, guard):
+    make = SERVERS.get(server, lambda guard: AsgiServer([Generated()], guard=guard))
+    with pytest.raises(ConfigurationError, match=r"(?i)undeclared.* would refuse every call.*`-> None`"):
+        make(guard)
+
+
+@pytest.mark.parametrize("server", SERVERS)
+async def test_a_guard_that_returns_a_user_refuses_and_the_log_says_why_once(server, caplog):
+    def user_of(call):
+        return {"sesame": "secret-ada"}.get(call.metadata.get("token"))
+
+    assert await admitted_tokens(SERVERS[server](user_of)) == []
+    (warning,) = caplog.messages
+    assert "user_of has returned an object of class str, which refuses the call" in warning
+    assert "secret-ada" not in warning
