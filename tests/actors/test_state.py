@@ -56,9 +56,9 @@ def with_tag(fields: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("value", [New(), New])
-def test_a_state_without_an_annotation_is_a_plain_attribute_with_a_warning(value: object) -> None:
-    with pytest.warns(UserWarning, match="Account.state is a plain attribute.*no annotation, such as `state: New`"):
-        assert state_type(type("Account", (), {"state": value})) is None
+def test_a_state_without_an_annotation_is_refused(value: object) -> None:
+    with pytest.raises(ConfigurationError, match=r"Account\.state needs an annotation, such as `state: New`"):
+        state_type(type("Account", (), {"state": value}))
 
 
 def test_a_field_of_another_type_needs_an_upgrade() -> None:

@@ -156,8 +156,7 @@ def empty_state(cls: type, upgrades: Sequence[Upgrade]) -> StateType:
     """
     members = [member for base in cls.__mro__ for member in vars(base).values()]
     found = inspect.getattr_static(cls, "state", MISSING)
-    is_annotated = any("state" in annotations_of(base) for base in cls.__mro__)
-    if is_annotated or sets_state(members) or not (found is MISSING or inspect.isdatadescriptor(found)):
+    if sets_state(members) or not (found is MISSING or inspect.isdatadescriptor(found)):
         problem = (
             "an actor with collections or workflows saves its `state`, too: annotate it with a dataclass, or rename it"
         )

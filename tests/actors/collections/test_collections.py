@@ -351,7 +351,7 @@ def set_state(self):
         ({"items": list[str]}, {"items": DurableList()}, {}, "annotate it as a DurableList"),
         ({"state": Texts}, {}, {}, "that name is taken"),
         ({"state": Holder}, {}, {}, "beside `state`"),
-        ({"items": Texts, "state": str}, {}, {}, "annotate it with a dataclass"),
+        ({"items": Texts, "state": str}, {}, {}, "must be a dataclass"),
         ({"items": Texts}, {"__init__": set_state}, {}, "annotate it with a dataclass"),
         ({"items": Texts}, {"__slots__": ("context",)}, {}, "needs 'state' in its __slots__"),
         ({"items": Texts, "new": Texts}, {"new": DurableList(saved_as="items")}, {}, "two collections are saved as"),

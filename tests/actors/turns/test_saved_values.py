@@ -432,13 +432,13 @@ async def test_actors_do_not_share_the_value_from_init(run):
     assert shared == Balance(5)
 
 
-@pytest.mark.parametrize("annotation", [dict, "Undefined", Named | None, holder(complex)])
-async def test_a_state_that_cannot_be_saved_is_a_plain_attribute(run, records, annotation):
+@pytest.mark.parametrize("annotation", [dict, dict[str, int], list, int, "Undefined", Named | None, holder(complex)])
+async def test_a_state_that_cannot_be_saved_is_refused(run, records, annotation):
     def init(self):
         self.state = {"a": 1j}
 
-    with pytest.warns(UserWarning, match="Box.state is a plain attribute, and is lost when the actor ends"):
-        assert await run(annotation, init=init) == {"a": 1j}
+    with pytest.raises(ConfigurationError, match="give the attribute another name"):
+        await run(annotation, init=init)
     assert records.rows == {}
 
 
