@@ -2,9 +2,6 @@
 
 A read may stay without `await` if the code calls `close()` on it, or assigns it to a variable that it uses only with
 `await`. Without the source, that cannot be told from a mistake, so the node only warns.
-
-On PyPy, `batch, self.items = self.items, []` goes unnoticed if `batch` outlives the call or a `yield`. The items are
-then deleted, and the error comes only when `batch` is next used.
 """
 
 from __future__ import annotations
@@ -13,6 +10,7 @@ import ast
 import gc
 import inspect
 import logging
+import sys
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import lru_cache
@@ -24,6 +22,12 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.tracking import HAS_COUNTS
 
 _log = logging.getLogger("orbit_lite.actors")
+
+#: How many objects an attribute returns between two searches for those that are gone.
+_PRUNED_EVERY = 1_024
+#: The items of a list that PyPy still allocates in its nursery, and how many such lists fill any nursery.
+_FILLER_ITEMS = 4_096
+_MOST_FILLERS = 8_192
 
 
 @dataclass(slots=True)
@@ -49,17 +53,28 @@ class Usage:
     An instance that no node hosts has one `Usage` for all its calls. Collections are identified by their names.
     """
 
-    __slots__ = ("assignments", "loops", "returned", "swapped", "unawaited")
+    __slots__ = ("_count", "assignments", "loops", "returned", "swapped", "unawaited")
 
     def __init__(self) -> None:
         #: The reads that have not begun, each with its collection, its form, and the code and line that made it.
         self.unawaited: dict[object, tuple[ref[object], str, str, CodeType, int]] = {}
         self.assignments: dict[str, int] = {}
+        self._count = 0
         #: What each attribute has returned, and what it had returned in order to be swapped.
         self.returned: dict[str, dict[int, ref[object]]] = defaultdict(dict)
         self.swapped: list[tuple[str, ref[object]]] = []
         #: The last link, by space and by the id of a task that has begun a loop over it.
         self.loops: dict[tuple[str, int], Writes] = {}
+
+    def note_returned(self, name: str, collection: object) -> None:
+        """Record that the attribute `name` has returned this object, which a variable may now hold."""
+        if HAS_COUNTS:
+            self.returned[name][id(collection)] = ref(collection)  # the next object reuses the id of one that is gone
+            return
+        self._count += 1
+        self.returned[name][self._count] = ref(collection)
+        if not self._count % _PRUNED_EVERY:
+            self.returned[name] = {key: each for key, each in self.returned[name].items() if each() is not None}
 
     def check(self, *, has_returned: bool) -> None:
         """Raise Misuse if the turn has made one of two mistakes with the actor's durable collections.
@@ -71,6 +86,8 @@ class Usage:
         watched = [collection for _, collection in swapped]  # a reference cycle may keep a collection in memory
         if not HAS_COUNTS:
             watched += [read for read, *_ in self.unawaited.values()]
+        if not HAS_COUNTS and any(each() is not None for each in watched):
+            _collect_young()
         if any(each() is not None for each in watched):
             gc.collect()
         for read, name, form, code, line in self.unawaited.values():
@@ -80,6 +97,27 @@ class Usage:
         for name, collection in swapped:
             if collection() is not None:
                 raise Misuse(swap_problem(name))
+
+
+class _Canary:
+    """An object whose end shows that young objects have been collected."""
+
+    filler: object = None
+
+
+def _collect_young() -> None:
+    """On PyPy, free the unused objects that were created recently. That costs far less than a full collection.
+
+    PyPy has no function for that, but does it whenever its nursery is full.
+    """
+    canary = ref(_Canary())
+    for _ in range(_MOST_FILLERS if sys.implementation.name == "pypy" else 0):
+        if canary() is None:
+            break
+        _holder.filler = [None] * _FILLER_ITEMS  # the JIT would not allocate a list that nothing keeps
+
+
+_holder = _Canary()
 
 
 @lru_cache(256)

@@ -12,7 +12,6 @@ from functools import partial
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
-from orbit_lite._actors.turns.tracking import HAS_COUNTS
 from orbit_lite.testing import virtual_time
 from tests.actors.collections.conftest import Chat
 
@@ -167,7 +166,9 @@ async def slice_and_drop(me):
         swap_back,
         swap_in_loop,
         slice_and_drop,
-        *[swap_if_any, swap_after_a_look, swap_after_a_read] * HAS_COUNTS,
+        swap_if_any,
+        swap_after_a_look,
+        swap_after_a_read,
     ],
 )
 @virtual_time
