@@ -15,12 +15,13 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequenc
 from contextlib import AbstractContextManager
 from threading import get_ident
 from typing import Any, Final, cast
+from weakref import ref
 
 from orbit_lite._actors.state import BadState, StateCodec
 from orbit_lite._actors.turns.buffer import IN_STORE, Gaps, Tally, View
 from orbit_lite._actors.turns.declared import Declared, Misuse
-from orbit_lite._actors.turns.frozen import refuse_change
-from orbit_lite._actors.turns.tracking import Tracked
+from orbit_lite._actors.turns.frozen import freeze, refuse_change
+from orbit_lite._actors.turns.tracking import HAS_COUNTS, Tracked
 from orbit_lite._actors.turns.usage import Usage, Writes
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
@@ -137,6 +138,7 @@ class Access:
         Call this inside `with writing()`. `WorkingRows.write` describes the arguments.
         """
         self._rows.write(self._space, change, values, dropped)
+        _note_turn(values)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
         """If the running task is inside an `async for` over this dict, record which keys the task uses.
@@ -320,19 +322,22 @@ class Access:
     def load(self, key: bytes, data: bytes) -> Any:
         """Decode the bytes of a row that was just read, and track the value for changes in place. Raises OrbitError.
 
-        If the row's value is loaded already, return that same object.
+        If the row's value is loaded already, return that same object. Code that may not change the actor gets a
+        read-only copy.
         """
         reader = self._reader()
         with self._buffer.lock:
             if self._is_admitted and (tracked := self._rows.live(reader).values.get((self._space, key))) is not None:
+                _note_turn([tracked])
                 return tracked.value
             tracked, is_lasting = self._decode(key, data)
             if not is_lasting and not self._save_defaults(tracked, reader):
                 self._check_repeatable(tracked, data)
-            if self._is_admitted:
-                self._rows.track(tracked, reader)
-            else:
-                self._rows.keep(tracked)
+            if not self._is_admitted:
+                self._rows.has_frozen = True
+                return freeze(tracked.value)
+            self._rows.track(tracked, reader)
+            _note_turn([tracked])
             return tracked.value
 
     def _decode(self, key: bytes, data: bytes) -> tuple[Tracked, bool]:
@@ -383,6 +388,14 @@ class Access:
                 f"{tracked} was saved by an older class, and gets other defaults each time it is read. They cannot be "
                 "saved now: first read the old values in a read-only method, outside of transactions and threads"
             )
+
+
+def _note_turn(values: Sequence[Tracked]) -> None:
+    """Without reference counts, record which turn's tasks may hold these values."""
+    if not HAS_COUNTS and (turn := current_turn.get()) is not None:
+        for tracked in values:
+            if tracked.turn is None or tracked.turn() is None:
+                tracked.turn = ref(turn)
 
 
 def _spans(page: RowPage, key: bytes) -> bool:

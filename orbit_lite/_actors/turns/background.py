@@ -7,7 +7,7 @@ of a failed turn changes the state through a reference that it has kept, the cha
 
 A task that has kept a reference into the state never reads `self.state`, so nothing announces its changes. While the
 context of an ended turn still exists, the state is therefore compared with its saved bytes before each turn and at
-intervals.
+intervals. The values of collections that such a task may hold are compared, too; see `tracking`.
 
 A call can outlast its method, while the node checks a `Unique` value or ends a cancelled transaction. A task's change
 in that gap belongs to the call, and can be lost even if the method's own change is saved.
@@ -133,6 +133,8 @@ class BackgroundTasks:
             if self._suspect is not Suspect.THREAD:
                 self._suspect = Suspect.TASK if self.ended else Suspect.NOBODY
             self.save()
+            if not self._suspect and self._state.rows is not None:
+                self._state.rows.end_loans()
 
     def save(self) -> None:
         """Commit the changes that background tasks have made to the actor, outside of its method calls.
@@ -142,9 +144,12 @@ class BackgroundTasks:
         self.is_touched = False
         if not self._commits.is_alive:
             return
-        if self._frozen is not None:
+        rows = self._state.rows
+        if self._frozen is not None or (rows is not None and rows.has_frozen):
             self._state.thaw()
         try:
+            if rows is not None:
+                rows.flush(is_for_tasks=True)
             state = self._state.written()
         except OrbitError as error:
             _log.error("a task of %s made a change that is undone: %s", quote(str(self._state.host.reference)), error)
@@ -153,6 +158,13 @@ class BackgroundTasks:
         if state != self._state.activation.state or self._state.activation.has_written():
             self._state.activation.keep(state)
             self._commits.add(self._state.activation.change())
+        if self._timer is not None:
+            self._lend()
+
+    def _lend(self) -> None:
+        """Let tasks go on changing the values of collections that they may hold, unless a turn that may write runs."""
+        if self._state.rows is not None and all(turn.is_read_only for turn in self._running):
+            self._state.rows.lend(self._running)
 
     @property
     def has_tasks(self) -> bool:
@@ -166,6 +178,7 @@ class BackgroundTasks:
         """
         if self.ended:
             self._suspect = self._suspect or Suspect.TASK
+            self._lend()
             if self._timer is None:
                 self._look_in(_FIRST_PAUSE)
 
@@ -201,6 +214,8 @@ class BackgroundTasks:
         else:
             self._replaced = None
             self._suspect = Suspect.NOBODY
+            if self._state.rows is not None:
+                self._state.rows.end_loans()
 
     def restore(self) -> None:
         """Roll the actor's state back to how the last successful call left it.

@@ -15,7 +15,7 @@ A *space* is a named group of an actor's rows, such as a collection. All rows be
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import filterfalse, islice
@@ -224,6 +224,7 @@ class WriteBuffer:
         gaps: the key ranges that are known to have no rows. Each space has an entry for reads that see the pending
             changes, and one for reads that do not. Writes keep them up to date.
         bytes_in_flight: an estimate of the memory that the changes in flight take.
+        on_undo: is called with the pending changes before a rollback discards any of them.
     """
 
     _headers: dict[str, bytes]
@@ -232,6 +233,7 @@ class WriteBuffer:
     tallies: dict[str, Tally] = field(default_factory=dict)
     gaps: dict[tuple[str, bool], Gaps] = field(default_factory=dict)
     bytes_in_flight: int = 0
+    on_undo: Callable[[Changes], None] | None = None
     _pending: dict[str, _Layer] = field(default_factory=dict)
     _savepoint: Changes | None = field(default_factory=lambda: NO_CHANGES)  # `_pending` as changes; None after a write
     _in_flight: list[tuple[int, Changes, int]] = field(default_factory=list)  # version, changes, bytes
@@ -345,6 +347,8 @@ class WriteBuffer:
         """Roll the pending row changes back to a snapshot that the method `savepoint` has returned."""
         if savepoint is not self._savepoint:
             with self.lock:
+                if self.on_undo is not None:
+                    self.on_undo(self.savepoint())
                 for space in self._pending:
                     self.gaps.pop((space, True), None)
                 self._pending, self.tallies = {}, {}

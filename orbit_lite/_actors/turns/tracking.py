@@ -5,6 +5,9 @@ in a plain dict or list, a change to the value is a change to its row. Afterward
 be saved or rolled back with the turn, so it is an error, unless the value is put in again. A value that is part of the
 state belongs to the state from then on, as it would after a new activation.
 
+While the actor has background tasks, the values that code still refers to are *lent* to those tasks: they stay live
+between turns, as the parts of the state do. A loan ends with the last task, or when a change of its row is rolled back.
+
 Tracking ends when reference counts show that no other code refers to the value or to a mutable part of it. On PyPy, and
 wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only the
 latest kept values are tracked.
@@ -15,11 +18,12 @@ from __future__ import annotations
 import gc
 import sys
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
 from typing import Any, TypeAlias, cast
+from weakref import ref
 
 from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._actors.turns.declared import Declared, key_of_position
@@ -37,6 +41,8 @@ _Row: TypeAlias = tuple[str, bytes]
 _PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
 #: How many rows with kept values each turn compares, besides the rows that the last turns have added.
 _WATCHED = 64
+#: Without reference counts: the most values that are lent. Beyond `_WATCHED`, their turns must still have tasks.
+_MOST_LENT = 1_000
 _CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
 
 
@@ -49,6 +55,8 @@ class Tracked:
     Attributes:
         written: the bytes from the last comparison.
         may_be_in_state: the actor's `state` may also refer to the object, or to a part of it.
+        is_lent: the object stays live after its turn.
+        turn: a weak reference to a turn that has used the object. It is set only without reference counts.
     """
 
     declared: Declared
@@ -57,6 +65,8 @@ class Tracked:
     codec: StateCodec
     written: bytes = b""
     may_be_in_state: bool = False
+    is_lent: bool = False
+    turn: ref[Any] | None = None
 
     def __str__(self) -> str:
         return self.declared.row_name(self.key)
@@ -72,6 +82,13 @@ class Tracked:
         if len(written) > LARGEST_ROW:
             raise BadState(f"{self} would have {len(written):,} bytes, which is past the limit of {LARGEST_ROW:,}")
         return written
+
+    def has_changed(self) -> bool:
+        """Return whether the value has changed since it was last compared."""
+        try:
+            return self.dump() != self.written
+        except BadState:
+            return True
 
     def take_change(self) -> bool:
         """Return whether the value has changed since it was last compared, and remember its current bytes."""
@@ -153,6 +170,13 @@ class Live:
         """
         _forget(self.values, space, change, dropped)
 
+    def remove(self, values: Iterable[Tracked]) -> None:
+        """Stop tracking these values."""
+        for tracked in values:
+            del self.values[tracked.declared.space, tracked.key]
+            self._room += len(tracked.written) + _PER_VALUE
+            self._snapshot = None
+
 
 class Kept:
     """Watches the collection values that user code may still refer to after the turn that used them has ended.
@@ -160,34 +184,38 @@ class Kept:
     A change to such a value can no longer be saved or rolled back with that turn, so it is reported as an error.
     """
 
-    __slots__ = ("_added", "_new", "_values", "_watched")
+    __slots__ = ("_new", "_values", "_watched")
 
     def __init__(self) -> None:
         self._values: dict[_Row, list[Tracked]] = {}  # in the order in which they are compared
         self._new: dict[_Row, None] = {}
         self._watched: list[_Row] = []
-        self._added = 0
 
     @property
     def has_new(self) -> bool:
         """Whether any collection values have begun to be tracked since the last call of `sweep`."""
         return bool(self._new)
 
-    @property
-    def is_crowded(self) -> bool:
-        """Whether so many collection values were added for tracking that `sweep` should run before more are added."""
-        return self._added > _WATCHED
-
     def add(self, values: Iterable[Tracked]) -> None:
         """Start to watch collection values for late changes, now that the turn that used them has ended."""
         for tracked in values:
             self._values.setdefault(row := (tracked.declared.space, tracked.key), []).append(tracked)
             self._new[row] = None
-            self._added += 1
 
     def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
         """Stop tracking the values that a change replaces or deletes. The arguments are those of `Live.forget`."""
         _forget(self._values, space, change, dropped)
+
+    def take_back(self, tracked: Tracked) -> bool:
+        """Stop watching a value, because it is live again. Return False if its row has been replaced or deleted."""
+        row = tracked.declared.space, tracked.key
+        values = self._values.get(row, [])
+        if tracked not in values:
+            return False
+        values.remove(tracked)
+        if not values:
+            del self._values[row]
+        return True
 
     def sweep(self, state: object, *, is_last: bool = False) -> list[Tracked]:
         """Return the tracked values that have changed, and stop tracking the values that need no more watching.
@@ -223,7 +251,7 @@ class Kept:
         if not HAS_COUNTS:
             for row in [row for row in self._values if row not in self._new][: max(0, len(self._values) - _WATCHED)]:
                 del self._values[row]
-        self._new, self._added, self._watched = {}, 0, [row for row in rows if row in self._values]
+        self._new, self._watched = {}, [row for row in rows if row in self._values]
         return changed
 
     def changed(self) -> list[Tracked]:
@@ -234,6 +262,16 @@ class Kept:
         """
         rows = [*self._watched, *self._new]
         return [tracked for row in rows for tracked in self._values.get(row, ()) if tracked.take_change()]
+
+
+def lendable(values: Sequence[Tracked], state: object) -> list[Tracked]:
+    """Return the values that tasks may still change, and that share no part with the state. The latest come last."""
+    if not HAS_COUNTS:
+        older = [tracked for tracked in values[-_MOST_LENT:-_WATCHED] if tracked.turn and tracked.turn() is not None]
+        values = [*older, *values[-_WATCHED:]]
+    used = [tracked for tracked in values if _used_parts(tracked)]
+    in_state = _parts(state)[0].keys() if used else {}.keys()
+    return [tracked for tracked in used if in_state.isdisjoint(_parts(tracked.value)[0])]
 
 
 def _forget(values: dict[_Row, Any], space: str, change: SpaceChange, dropped: range) -> None:

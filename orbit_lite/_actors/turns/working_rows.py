@@ -9,14 +9,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from contextvars import Context
 from typing import Any
 
 from orbit_lite._actors.state import StateCodec
-from orbit_lite._actors.turns.buffer import WriteBuffer
+from orbit_lite._actors.turns.buffer import Changes, WriteBuffer
 from orbit_lite._actors.turns.declared import Declared, Misuse
+from orbit_lite._actors.turns.frozen import thaw
 from orbit_lite._actors.turns.host import Host
-from orbit_lite._actors.turns.tracking import Kept, Live, Tracked
+from orbit_lite._actors.turns.tracking import Kept, Live, Tracked, lendable
 from orbit_lite._actors.turns.usage import Usage
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._rows import SpaceChange
@@ -37,20 +39,40 @@ class WorkingRows:
 
     Attributes:
         unawaited: the changes that still need an `await`, each with its source text for the error message.
+        has_frozen: a task has got a read-only copy of a value, which it may put into a collection or the state.
         reads: the number of reads from the store.
     """
 
-    __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited", "usage")
+    __slots__ = (
+        "_host",
+        "_is_after_reader",
+        "_kept",
+        "_live",
+        "_retired",
+        "_running",
+        "_state",
+        "_timer",
+        "buffer",
+        "has_frozen",
+        "reads",
+        "unawaited",
+        "usage",
+    )
 
     def __init__(self, buffer: WriteBuffer, host: Host | None = None, state: Callable[[], object] = object) -> None:
         self.buffer = buffer
         self.unawaited: dict[object, str] = {}
         self.reads = 0
+        self.has_frozen = False
         self.usage: Usage | None = None  # with a node, each turn has its own
         self._host = host
         self._state = state
         self._live: dict[object, Live] = {}
         self._kept = Kept()
+        #: The values of a turn that may write and has just succeeded, until they are lent.
+        self._retired: Sequence[Tracked] | None = None
+        self._is_after_reader = False  # its rollback must not undo what tasks have changed meanwhile
+        self._running: Sequence[Any] = ()  # the turns in progress, once values are lent
         self._timer: asyncio.TimerHandle | None = None
 
     # ------------------------------------------------------------ values. The caller holds the buffer's lock.
@@ -78,17 +100,11 @@ class WorkingRows:
         live.make_room(self._save if reader is None else _refuse_change, is_reading=reader is not None)
         live.add(tracked)
 
-    def keep(self, tracked: Tracked) -> None:
-        """Watch a collection's value that a task has read although the task is not allowed to change the actor.
-
-        If the value is later changed in place, the change is not saved, and is reported as an error.
-        """
-        if self._kept.is_crowded:
-            self._sweep()
-        self._kept.add([tracked] if tracked.can_change else [])
-
     def encode(self, declared: Declared, key: bytes, value: Any) -> Tracked:
         """Encode a value that is being put into a collection, and return it with its bytes. Raises BadState."""
+        if self.has_frozen:
+            with suppress(RecursionError):  # `dump` refuses a value that contains itself
+                value = thaw(value)
         earlier = self.live(None).values.get((declared.space, key))
         inherits = earlier is not None and earlier.codec.has_unknown
         tracked = Tracked(declared, key, value, earlier.codec if earlier and inherits else StateCodec(declared.values))
@@ -138,18 +154,69 @@ class WorkingRows:
         """Record that a turn (one execution of an actor's method) begins.
 
         Values of collections that earlier turns have read or written must not be changed in place any more. If such a
-        change is found from now on, it counts as a mistake of this turn.
+        change is found from now on, it counts as a mistake of this turn. Lent values are exempt.
         """
         with self.buffer.lock:
             self.unawaited.clear()
-            self._retire(None)  # the values of background tasks
+            self._retired = None
+            self._is_after_reader = False
+            self._retire(None)
             self._sweep()
 
-    def flush(self) -> None:
-        """Write the values that were changed in place to the buffer. Raises OrbitError if a value cannot be saved."""
-        if (live := self._live.get(None)) is not None:
+    def flush(self, *, is_for_tasks: bool = False) -> None:
+        """Write the values that were changed in place to the buffer. Raises OrbitError if a value cannot be saved.
+
+        Args:
+            is_for_tasks: whether to do so even beside a read-only turn, which would otherwise be blamed.
+        """
+        live = self._live.get(None)
+        if live is None:
+            return
+        is_reading = self._running[0].is_read_only if self._running else self._is_after_reader
+        if is_for_tasks or not is_reading:
             with self.buffer.lock:
                 live.flush(self._save)
+
+    def lend(self, running: Sequence[Any]) -> None:
+        """Keep the values of the last turn and of tasks live, because the actor has tasks that may change them.
+
+        Args:
+            running: the turns in progress, as a list that stays up to date. None of them may write now.
+        """
+        with self.buffer.lock:
+            live = self.live(None)
+            if self._retired is None and all(tracked.is_lent for tracked in live.values.values()):
+                return
+            for tracked in self._retired or ():
+                if self._kept.take_back(tracked) and (tracked.declared.space, tracked.key) not in live.values:
+                    live.add(tracked)
+            self._retired = None
+            values = list(live.values.values())
+            wanted = set(lendable(values, self._state()))
+            for tracked in values:
+                tracked.is_lent = tracked in wanted or tracked.has_changed()
+            self._retire(None)
+            self._running = running
+            self.buffer.on_undo = self._end_undone_loans
+
+    def end_loans(self) -> None:
+        """Treat the lent values like any others, because the last task has ended. Their changes must be saved first."""
+        if self.buffer.on_undo is not None:
+            with self.buffer.lock:
+                self.buffer.on_undo = None
+                for tracked in self.live(None).values.values():
+                    tracked.is_lent = False
+                self._retire(None)
+
+    def _end_undone_loans(self, changes: Changes) -> None:
+        """End the loans of the values whose rows a rollback may restore, so that no later commit repeats the change."""
+        self._retired = None
+        for (space, key), tracked in self.live(None).values.items():
+            if tracked.is_lent and space in changes and key in changes[space].rows:
+                tracked.is_lent = False
+                tracked.take_change()
+        if not self._running or self._running[0].is_read_only:
+            self._retire(None)
 
     def check(self, reader: object) -> None:
         """After a method has returned, raise OrbitError if it has changed a collection in a way that cannot be saved.
@@ -182,19 +249,33 @@ class WorkingRows:
         with self.buffer.lock:
             if has_failed and reader in self._live:
                 for tracked in self._live[reader].values.values():
-                    tracked.take_change()
-            self._retire(reader)
+                    if tracked.take_change():
+                        tracked.is_lent = False
+            retired = self._retire(reader)
+            self._is_after_reader = reader is not None
+            if reader is None:
+                self._retired = None if has_failed else retired
         if self._kept.has_new and self._timer is None and self._host is not None:
             self._timer = self._host.loop.call_later(_SWEEP_PAUSE, self._after_pause, context=Context())
 
-    def _retire(self, reader: object) -> None:
-        if (live := self._live.pop(reader, None)) is not None:
-            for tracked in live.values.values():
-                tracked.may_be_in_state = reader is None
-            self._kept.add(live.values.values())
+    def _retire(self, reader: object) -> Sequence[Tracked]:
+        """Keep the live values that are not lent, and return them."""
+        live = self._live.get(reader)
+        if live is None:
+            return ()
+        retired = [tracked for tracked in live.values.values() if not tracked.is_lent]
+        if len(retired) == len(live.values):
+            del self._live[reader]
+        else:
+            live.remove(retired)
+        for tracked in retired:
+            tracked.may_be_in_state = reader is None
+        self._kept.add(retired)
+        return retired
 
     def _after_pause(self) -> None:
         self._timer = None
+        self._retired = None
         self.look()
 
     def look(self) -> None:

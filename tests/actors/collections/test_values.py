@@ -102,6 +102,12 @@ async def test_a_value_that_was_replaced_or_removed_is_an_ordinary_object(chat):
     assert (await chat.read(lambda me: me.drafts["a"])).text == "new"
 
 
+async def see_that_no_task_runs():
+    if not tracking.HAS_COUNTS:
+        gc.collect()
+        await asyncio.sleep(2)
+
+
 @virtual_time
 async def test_a_change_to_a_kept_value_fails_its_method_unless_the_value_is_put_in_again(chat):
     def change(me, *, puts):
@@ -112,6 +118,7 @@ async def test_a_change_to_a_kept_value_fails_its_method_unless_the_value_is_put
 
     await draft(chat)
     await chat.run(keep)
+    await see_that_no_task_runs()
     for _ in range(2):
         await asyncio.sleep(1)
         with pytest.raises(InvocationFailed, match=TOO_LATE):
@@ -137,6 +144,7 @@ async def test_a_change_to_a_kept_part_is_noticed(chat):
 async def test_a_change_to_a_kept_value_between_calls_is_logged_and_blames_no_call(chat, caplog):
     await draft(chat)
     message = await chat.run(lambda me: me.drafts["a"])
+    await see_that_no_task_runs()
     message.text = "lost"
     assert (await chat.run(lambda me: me.drafts["a"])).text == "old"
     assert re.search(TOO_LATE, caplog.text)

@@ -1,0 +1,241 @@
+"""A task's change to a value of a collection is saved, as its change to the state is."""
+
+import asyncio
+import gc
+from contextlib import suppress
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import DurableDict, InvocationFailed, OrbitNode, actor, read_only
+from orbit_lite.errors import CommitRefused
+from orbit_lite.testing import virtual_time
+
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
+
+
+def later(me, change, seconds=5):
+    async def wait_and_change():
+        await asyncio.sleep(seconds)
+        change()
+
+    me.tasks = [*getattr(me, "tasks", ()), asyncio.create_task(wait_and_change())]
+
+
+def begin(chat, key="a", seconds=5):
+    def script(me):
+        me.drafts[key] = draft = chat.Message("running")
+        later(me, lambda: setattr(draft, "text", "done"), seconds)
+
+    return chat.run(script)
+
+
+async def saved(chat, key="a"):
+    await asyncio.sleep(20)
+    before_deactivation = await chat.read(lambda me: me.drafts[key])
+    assert await chat.saved(lambda me: me.drafts[key]) == before_deactivation
+    return before_deactivation
+
+
+async def fail(me):
+    await me.drafts["a"]
+    raise ValueError
+
+
+async def refused(call):
+    with pytest.raises(ValueError, match=r"^$"):
+        await call
+
+
+async def tag(me):
+    (await me.drafts["a"]).tags.append("seen")
+
+
+MEANWHILE = {
+    "nothing": lambda chat: asyncio.sleep(0),
+    "a read": lambda chat: chat.read(lambda me: me.drafts["a"]),
+    "a write": lambda chat: chat.run(lambda me: me.posts.update(a=1)),
+    "a failure": lambda chat: refused(chat.run(fail)),
+    "a transaction": lambda chat: chat.transact(chat.run, lambda me: me.posts.update(a=1)),
+    "a long write": lambda chat: chat.run(lambda me: asyncio.sleep(10)),
+    "a long read": lambda chat: chat.read(lambda me: asyncio.sleep(10)),
+    "a long read that fails": lambda chat: refused(chat.read(fail_late)),
+}
+
+
+async def fail_late(me):
+    await asyncio.sleep(10)
+    raise ValueError
+
+
+@pytest.mark.parametrize("meanwhile", MEANWHILE)
+@virtual_time
+async def test_the_change_is_saved_whatever_the_actor_does_meanwhile(chat, caplog, meanwhile):
+    await begin(chat)
+    await MEANWHILE[meanwhile](chat)
+    assert (await saved(chat)).text == "done"
+    assert "not saved" not in caplog.text
+
+
+@virtual_time
+async def test_a_task_and_a_call_change_the_same_value(chat):
+    await begin(chat)
+    await chat.run(tag)
+    assert await saved(chat) == chat.Message("done", ["seen"])
+
+
+@virtual_time
+async def test_a_task_keeps_a_value_that_it_has_read_itself(chat):
+    async def finish(me):
+        await asyncio.sleep(1)
+        tags = (await me.drafts["a"]).tags
+        await asyncio.sleep(5)
+        tags.append("done")
+
+    await chat.run(lambda me: me.drafts.update(a=chat.Message()))
+    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(finish(me))))
+    await asyncio.sleep(2)
+    await chat.run(tag)
+    assert (await saved(chat)).tags == ["seen", "done"]
+
+
+@virtual_time
+async def test_a_task_changes_a_value_that_a_later_call_has_handed_to_it(chat):
+    async def work(queue):
+        draft = await queue.get()
+        await asyncio.sleep(5)
+        draft.text = "done"
+
+    def hand_over(me):
+        me.drafts["a"] = draft = chat.Message()
+        queue.put_nowait(draft)
+
+    queue = asyncio.Queue()
+    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(work(queue))))
+    await chat.run(hand_over)
+    assert (await saved(chat)).text == "done"
+
+
+@virtual_time
+async def test_many_tasks_lose_no_change(chat):
+    for key in range(200):
+        await begin(chat, str(key))
+    gc.collect()
+    await chat.run(lambda me: me.posts.update(a=1))
+    await saved(chat, "0")
+    assert [draft.text for draft in await chat.read(lambda me: me.drafts.values())] == ["done"] * 200
+
+
+@virtual_time
+async def test_a_value_that_was_replaced_or_deleted_stays_so(chat):
+    await begin(chat, "a")
+    await begin(chat, "b")
+    await chat.run(lambda me: (me.drafts.update(a=chat.Message("new")), me.drafts.__delitem__("b")))
+    assert (await saved(chat)).text == "new"
+    assert await chat.read(lambda me: me.drafts.keys()) == ["a"]
+
+
+@pytest.mark.parametrize("undone", ["a call", "a transaction", "an inner transaction"])
+@virtual_time
+async def test_a_task_does_not_bring_back_a_change_that_was_rolled_back(chat, caplog, undone):
+    async def tag_and_fail(me):
+        await tag(me)
+        raise ValueError
+
+    async def abort():
+        await chat.run(tag)
+        raise ValueError
+
+    async def abort_inside(me):
+        with suppress(ValueError):
+            await me.context.transact(tag_and_fail, me)
+
+    await begin(chat)
+    if undone == "an inner transaction":
+        await chat.run(abort_inside)
+    else:
+        await refused(chat.run(tag_and_fail) if undone == "a call" else chat.transact(abort))
+    assert await chat.run(lambda me: me.drafts["a"]) == chat.Message("running")
+    assert await saved(chat) == chat.Message("running")
+    assert "is not saved" in caplog.text
+
+
+@virtual_time
+async def test_a_value_that_is_in_the_state_too_belongs_to_the_state(chat):
+    def both(me):
+        me.drafts["a"] = me.state.last = chat.Message("old")
+        later(me, lambda: setattr(me.state.last, "text", "new"))
+
+    await chat.run(both)
+    assert (await saved(chat)).text == "old"
+    assert await chat.read(lambda me: me.state.last.text) == "new"
+
+
+@virtual_time
+async def test_a_value_is_a_copy_again_once_the_tasks_have_ended(chat):
+    def script(me):
+        me.drafts["a"] = me.kept = chat.Message()
+        asyncio.get_running_loop().call_later(1, me.kept.tags.append, "task")
+
+    await chat.run(script)
+    await asyncio.sleep(5)
+    gc.collect()
+    await asyncio.sleep(5)
+    with pytest.raises(InvocationFailed, match="changed in place"):
+        await chat.run(lambda me: me.kept.tags.append("call"))
+    assert (await saved(chat)).tags == ["task"]
+
+
+@virtual_time
+async def test_a_change_raises_if_the_task_has_read_the_value_beside_a_call_that_writes(chat):
+    async def finish(me):
+        await asyncio.sleep(1)
+        draft = await me.drafts["a"]
+        with pytest.raises(CommitRefused):
+            draft.text = "done"
+        await asyncio.sleep(5)
+        me.drafts["b"] = draft
+
+    async def write_slowly(me):
+        me.state.count += 1
+        await asyncio.sleep(3)
+
+    await chat.run(lambda me: me.drafts.update(a=chat.Message("running")))
+    [task] = await chat.run(lambda me: [asyncio.create_task(finish(me))])
+    await chat.run(write_slowly)
+    await task
+    assert await saved(chat, "b") == chat.Message("running")
+
+
+@dataclass
+class Upload:
+    status: str = "running"
+
+
+@pytest.mark.parametrize("store", ["raft", "postgres"])
+async def test_the_change_reaches_every_store(request, tmp_path, store):
+    @actor("Uploads")
+    class Uploads:
+        uploads: DurableDict[str, Upload]
+
+        async def begin(self) -> None:
+            self.uploads["cv"] = upload = Upload()
+            self.task = asyncio.create_task(self._finish(upload))
+
+        async def _finish(self, upload: Upload) -> None:
+            await may_finish.wait()
+            upload.status = "done"
+            has_finished.set()
+
+        @read_only
+        async def status(self) -> str:
+            return (await self.uploads["cv"]).status
+
+    may_finish, has_finished = asyncio.Event(), asyncio.Event()
+    place = {"data_dir": tmp_path} if store == "raft" else {"state": request.getfixturevalue("database_url")}
+    async with OrbitNode(port=0, actors=[Uploads], **place) as node:
+        await node.actor(Uploads, "ann").begin()
+        may_finish.set()
+        await has_finished.wait()
+    async with OrbitNode(port=0, actors=[Uploads], **place) as node:
+        assert await node.actor(Uploads, "ann").status() == "done"
