@@ -177,7 +177,7 @@ async def test_a_status_is_a_grpc_error_whose_details_are_messages(serve, detail
         await served.channel.unary_unary(PATH, b"", type(detail))
     error = caught.value
     assert error.status is Status.NOT_FOUND
-    assert error.status == rpc.Status.NOT_FOUND != Status.ABORTED
+    assert error.code is rpc.Status.NOT_FOUND
     assert (error.message, error.details) == ("gone", [detail])
     (got,) = error.details
     assert isinstance(got, type(detail))
