@@ -19,11 +19,11 @@ class Resource(Protocol):
     The methods must be idempotent: each call may be repeated, even on another node after a crash.
     """
 
-    async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
+    async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> bool | None:
         """Carry out the operations, but keep their effects invisible until `commit`.
 
         Return only when a later `commit` is certain to succeed, even after a crash. To vote against the transaction,
-        raise an exception. `abort` is then called.
+        return False or raise an exception. `abort` is then called.
         """
         ...
 

@@ -264,7 +264,8 @@ def step(
             call, callee = _bind(place, partial(_transact_with, partial(function, **preset)), args, named, instance)
         else:
             call, callee = _bind(place, function, args, keywords, instance)
-        work = Step(place, call, is_async, retries, max(0.0, seconds_of(backoff, "backoff")), timeout, retry_if, callee)
+        pause = max(0.0, seconds_of(backoff, "backoff"))
+        work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee, function)
 
     request = replay.maker.make(kind, name)
     request.form = form

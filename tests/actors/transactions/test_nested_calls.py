@@ -45,6 +45,12 @@ class Depot(Counting):
         self._add("take")
         return "taken"
 
+    async def take_slowly_at_first(self) -> str:
+        BEGUN["slowly"] += 1
+        if BEGUN["slowly"] == 1:
+            await asyncio.sleep(5)
+        return await self.take()
+
     async def refuse(self) -> str:
         raise ConnectError("the van does not answer")
 
@@ -75,11 +81,16 @@ class Courier(Counting):
         except OrbitError as error:
             raise ConnectError("the depot is closed") from error
 
-    async def send_and_complain_in_group(self) -> str:
+    async def send_and_swallow(self) -> str:
+        [sent] = await asyncio.gather(self.send(), return_exceptions=True)
+        return str(sent)
+
+    async def send_in_time_or_keep(self) -> str:
         try:
-            return await self.send()
-        except OrbitError as error:
-            raise ExceptionGroup("two problems", [error, ValueError("no address")]) from None
+            return await self.context.actor(Depot, self.context.key, timeout=1).take_slowly_at_first()
+        except OrbitError:
+            BEGUN["keep"] += 1
+            raise
 
     async def pass_foreign_error(self) -> str:
         raise FOREIGN.pop()
@@ -199,30 +210,44 @@ async def test_a_nested_call_outlasts_a_crash_and_counts_once(cluster, way, kind
 
 
 @ways
+@pytest.mark.parametrize(
+    ("kind", "method"),
+    [
+        ("Courier", "send_or_keep"),
+        ("Courier", "send_or_complain"),
+        ("Courier", "send_and_swallow"),
+        ("Office", "order_or_excuse"),
+    ],
+)
 @virtual_time
-async def test_an_actor_that_catches_the_error_has_the_last_word(cluster, way):
+async def test_no_method_can_catch_the_crash(cluster, way, kind, method):
     key = await kill_a_depot(cluster)
-    assert await way(cluster, "Courier", "send_or_keep", key) == "kept"
-    assert await counts(cluster, key) == [1, 0]
+    assert await way(cluster, kind, method, key) == "taken"
+    assert await counts(cluster, key) == [1, 1]
 
 
-@ways
 @virtual_time
-async def test_an_actor_further_out_catches_an_ordinary_failure(cluster, way):
+async def test_the_function_of_a_transaction_can_catch_the_crash(cluster):
+    async def send_or_keep():
+        try:
+            return await cluster.actor(Courier, key).send()
+        except InvocationFailed as error:
+            return f"{error.executed.name}, retryable: {error.retryable}"
+
     key = await kill_a_depot(cluster)
-    assert await way(cluster, "Office", "order_or_excuse", key) == "YES, retryable: False"
+    assert await cluster.transact(send_or_keep) == "YES, retryable: False"
     assert await counts(cluster, key) == [0, 0]
 
 
 @ways
-@pytest.mark.parametrize("method", ["send_or_complain", "send_and_complain_in_group"])
 @virtual_time
-async def test_an_error_that_an_actor_raises_because_of_the_crash_is_final(cluster, way, method):
-    key = await kill_a_depot(cluster)
-    with pytest.raises(InvocationFailed, match="reference"):
-        await way(cluster, "Courier", method, key)
-    assert await counts(cluster, key) == [0, 0]
-    assert BEGUN["send"] == 1
+async def test_a_method_does_not_run_again_after_it_has_handled_a_timeout(cluster, way):
+    endings = set()
+    for key in range(8):  # a timeout on the coordinator's own node is certain, and ends the transaction
+        BEGUN.clear()
+        [result] = await asyncio.gather(way(cluster, "Courier", "send_in_time_or_keep", key), return_exceptions=True)
+        endings.add((result == "taken", BEGUN["keep"]))
+    assert (True, 0) in endings <= {(True, 0), (False, 1)}
 
 
 @ways

@@ -187,7 +187,7 @@ async def test_a_forgotten_transaction_may_call_its_own_actor(bank):
 
 @pytest.mark.parametrize("group", [False, True])
 @virtual_time
-async def test_methods_whose_tasks_pay_each_other_both_commit_once(bank, group):
+async def test_methods_whose_tasks_pay_each_other_do_not_run_again(bank, group):
     def paying(target, cents):
         async def pay(me):
             if not group:
@@ -198,8 +198,12 @@ async def test_methods_whose_tasks_pay_each_other_both_commit_once(bank, group):
 
         return pay
 
-    await asyncio.gather(bank.run(paying("bob", 10)), bank.run(paying("alice", 1), "bob"))
-    assert await bank.cents("alice", "bob") == [-9, 9]
+    errors = await asyncio.gather(
+        bank.run(paying("bob", 10)), bank.run(paying("alice", 1), "bob"), return_exceptions=True
+    )
+    [error] = filter(None, errors)
+    assert isinstance(error, TransactionAborted)
+    assert await bank.cents("alice", "bob") == ([-10, 10] if errors[1] else [1, -1])
 
 
 @pytest.mark.parametrize(("target", "saved"), [("bob", [-9, 10]), ("closed", [0, 0])])
@@ -252,7 +256,7 @@ async def test_a_method_whose_transaction_has_lost_its_lock_saves_nothing(bank):
 
 
 @virtual_time
-async def test_a_method_that_runs_again_cannot_commit_what_was_reported_as_not_committed(bank):
+async def test_a_method_cannot_commit_what_was_reported_as_not_committed(bank):
     async def method(me):
         async def function():
             await add_ten(me)
@@ -263,9 +267,28 @@ async def test_a_method_that_runs_again_cannot_commit_what_was_reported_as_not_c
     running = asyncio.ensure_future(bank.run(method))
     await asyncio.sleep(1)
     assert not (await bank.outcome("order")).is_committed
-    with pytest.raises(InvocationFailed, match="TransactionAborted"):
+    with pytest.raises(TransactionAborted, match="`outcome` has answered"):
         await running
     assert await bank.cents("alice") == [0]
+
+
+@actor("Purse")
+class Purse:
+    state: Balance
+    context: ActorContext
+
+    async def fill(self) -> None:
+        await self.context.transact(asyncio.sleep, 2, id="order")
+
+
+@virtual_time
+async def test_a_method_that_runs_again_cannot_commit_what_was_reported_as_not_committed():
+    async with MemoryNode(actors=[Purse]) as node:
+        running = asyncio.ensure_future(node.actor(Purse, "alice").fill())
+        await asyncio.sleep(1)
+        assert not (await node.outcome("order")).is_committed
+        with pytest.raises(InvocationFailed, match="TransactionAborted"):
+            await running
 
 
 def test_a_method_shows_nothing_of_a_cancelled_transaction_whose_commit_is_refused():

@@ -51,6 +51,8 @@ class Step:
     retry_if: Callable[[Any], object] | None
     #: The actor that it calls, at `Place.CALL`.
     callee: AddressableReference | None = None
+    #: The function that the workflow has given, if any.
+    function: object = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""A step repeats an actor's listed error if that is retryable, and the run's status shows the error meanwhile."""
+"""A step repeats a retryable error of its transaction's function, and the run's status shows the error meanwhile."""
 
 import asyncio
 from dataclasses import dataclass
@@ -16,38 +16,39 @@ class Bank:
     is_open: bool = False
 
 
-@actor("Card", errors=[Unavailable])
+@actor("Card")
 class Card:
     state: Bank
 
     async def open(self) -> None:
         self.state.is_open = True
 
-    async def charge(self) -> str:
-        if not self.state.is_open:
-            raise Unavailable("the bank is closed")
-        return "paid"
+    async def is_open(self) -> bool:
+        return self.state.is_open
+
+
+async def charge(card: Card) -> str:
+    if not await card.is_open():
+        raise Unavailable("the bank is closed")
+    return "paid"
 
 
 @actor("Order")
 class Order:
     context: ActorContext
 
-    @workflow
-    async def by_call(self) -> str:
-        paid = await self.context.step("charge", self.context.actor(Card, "ann").charge)
-        await self.context.step("ship", asyncio.sleep, 10)
-        return paid
+    async def _charge(self) -> str:
+        return await charge(self.context.actor(Card, "ann"))
 
     @workflow
-    async def by_transaction(self) -> str:
-        paid = await self.context.step("charge", self.context.transact, self.context.actor(Card, "ann").charge)
+    async def pay(self) -> str:
+        paid = await self.context.step("charge", self.context.transact, self._charge)
         await self.context.step("ship", asyncio.sleep, 10)
         return paid
 
     @workflow
     async def in_time(self) -> str:
-        return await self.context.step("charge", self.context.actor(Card, "ann").charge, timeout=1)
+        return await self.context.step("charge", self.context.transact, self._charge, timeout=1)
 
 
 @pytest.fixture
@@ -55,11 +56,11 @@ def cluster():
     return MemoryCluster(1, actors=[Card, Order])
 
 
-@pytest.mark.parametrize("way", ["by_call", pytest.param("by_transaction", marks=pytest.mark.slow)])
+@pytest.mark.slow
 @virtual_time
-async def test_the_status_shows_the_error_until_the_step_succeeds(cluster, way, monkeypatch):
+async def test_the_status_shows_the_error_until_the_step_succeeds(cluster, monkeypatch):
     monkeypatch.setattr(attempt, "LONGEST_SHARED_STEP", 2.5)  # the step pauses whenever it has used up this limit
-    run = await cluster.launch(getattr(cluster.actor(Order, 1), way))
+    run = await cluster.launch(cluster.actor(Order, 1).pay)
     for _ in range(20):
         await asyncio.sleep(0.21)
         problem = (await run.status()).problem
@@ -74,7 +75,7 @@ async def test_the_status_shows_the_error_until_the_step_succeeds(cluster, way, 
 @virtual_time
 async def test_a_transaction_repeats_the_error_until_its_timeout(cluster):
     with pytest.raises(TransactionAborted, match=r"did not commit in 2 s .* the bank is closed"):
-        await cluster.transact(cluster.actor(Card, "ann").charge, timeout=2)
+        await cluster.transact(charge, cluster.actor(Card, "ann"), timeout=2)
 
 
 @virtual_time

@@ -1,0 +1,253 @@
+"""On every store, a transaction repeats no code that others can notice, and only a true repeat does nothing."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import (
+    ActorContext,
+    AddressableReference,
+    Executed,
+    InvocationFailed,
+    OrbitClient,
+    OrbitError,
+    OrbitNode,
+    TransactionAborted,
+    TransactionInDoubt,
+    actor,
+    read_only,
+    workflow,
+)
+from orbit_lite.errors import AddressableNotFound, DrainingError
+from orbit_lite.model.messages import PREPARE
+from orbit_lite.rpc import Unavailable
+
+#: The effects outside the cluster.
+EFFECTS = Counter()
+LISTED = {
+    "Unavailable": lambda: Unavailable("no bank"),
+    "TransactionAborted": lambda: TransactionAborted("no bank", retryable=True),
+    "TransactionInDoubt": lambda: TransactionInDoubt("no bank"),
+    "DrainingError": lambda: DrainingError("no bank"),
+    "AddressableNotFound": lambda: AddressableNotFound("no bank"),
+}
+
+
+async def meet(name):
+    """Wait until two callers have come here with this name. Later callers do not wait."""
+    EFFECTS[name] += 1
+    while EFFECTS[name] < 2:  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+
+
+@dataclass
+class Balance:
+    cents: int = 0
+
+
+@actor("Account", errors=[OrbitError])
+class Account:
+    state: Balance
+    context: ActorContext
+
+    async def add(self, cents: int) -> int:
+        self.state.cents += cents
+        return self.state.cents
+
+    @read_only
+    async def balance(self) -> int:
+        return self.state.cents
+
+    async def _move(self, target: str) -> None:
+        self.state.cents -= 1
+        await meet("both are locked")
+        await self.context.actor(Account, target).add(1)
+
+    async def only_pay(self, targets: list[str]) -> None:
+        await self.context.transact(self._move, targets[0])
+
+    async def charge_and_pay(self, targets: list[str]) -> None:
+        EFFECTS["charge"] += 1
+        await self.context.transact(self._move, targets[0])
+
+    async def charge_and_time_out(self) -> None:
+        EFFECTS["charge"] += 1
+        await self.context.transact(asyncio.sleep, 60, timeout=0.05)
+
+    @workflow
+    async def pay_in_step(self, method: str, target: str) -> None:
+        await self.context.step("pay", getattr(self, method), [target])
+
+    async def book_or_refund(self, first: str, second: str, way: str) -> None:
+        await self.context.actor(Account, first).add(1)
+        await meet("both are locked")
+        book = self.context.actor(Account, second).add
+        try:
+            if way == "gather":
+                await asyncio.gather(book(1), return_exceptions=True)
+            elif way == "nested":
+                await self.context.transact(book, 1, id=first)
+            else:
+                await book(1)
+        except Exception:
+            EFFECTS["refund"] += 1
+            raise
+
+    async def fail(self, kind: str) -> None:
+        EFFECTS["charge"] += 1
+        raise LISTED[kind]()
+
+    @workflow
+    async def fail_in_step(self, kind: str, is_in_transaction: bool) -> str:
+        fail = self.context.actor(Account, "bank").fail
+        try:
+            await self.context.step("fail", *([self.context.transact] * is_in_transaction), fail, kind)
+        except OrbitError as error:
+            return type(error).__name__
+        return "paid"
+
+    async def pay_by(self, way: str) -> None:
+        self.state.cents -= 1
+        bob = self.context.actor(Account, "bob")
+        if way == "call":
+            await bob.add(1)
+        elif way == "caught":
+            await asyncio.gather(bob.add(1), return_exceptions=True)
+        elif way == "stream":
+            await anext(bob.add_and_tell())
+        elif way == "transaction":
+            self.state.cents += 1
+            await self.context.transact(bob.add, 1)
+        else:
+            await bob.balance()
+            await self.context.actor("Account", "bob").invoke("balance")
+
+    async def add_and_tell(self):
+        yield await self.add(1)
+
+
+@pytest.fixture(params=["Raft", pytest.param("PostgreSQL", marks=pytest.mark.server)])
+def place(request, tmp_path):
+    EFFECTS.clear()
+    return {"data_dir": tmp_path} | (
+        {} if request.param == "Raft" else {"state": request.getfixturevalue("database_url")}
+    )
+
+
+@pytest.fixture
+async def node(place):
+    async with OrbitNode(port=0, actors=[Account], **place) as node:
+        yield node
+
+
+@pytest.fixture
+async def client(node):
+    async with OrbitClient(f"127.0.0.1:{node.port}") as client:
+        yield client
+
+
+async def balances(node, *names):
+    return [await node.actor(Account, name).balance() for name in names]
+
+
+async def cross(access, method, **options):
+    """Let two accounts pay each other at the same time. Return the errors."""
+    pairs = [("ann", "bob"), ("bob", "ann")]
+    calls = [getattr(access.actor(Account, one, **options), method)([other]) for one, other in pairs]
+    return list(filter(None, await asyncio.gather(*calls, return_exceptions=True)))
+
+
+async def test_a_method_that_only_transacts_runs_again_after_a_conflict(node):
+    assert await cross(node, "only_pay") == []
+    assert await balances(node, "ann", "bob") == [0, 0]
+
+
+async def test_a_method_that_does_more_runs_once_and_its_caller_gets_the_abort(client):
+    [error] = await cross(client, "charge_and_pay", idempotency_key="order")
+    assert isinstance(error, TransactionAborted)
+    assert not error.retryable
+    assert error.executed is not Executed.NO
+    assert "a method of its own" in str(error)
+    [repeated] = await cross(client, "charge_and_pay", idempotency_key="order")
+    assert "a method of its own" in str(repeated)
+    assert EFFECTS["charge"] == 2
+    assert sorted(await balances(client, "ann", "bob")) == [-1, 1]
+
+
+async def test_a_method_whose_transaction_times_out_does_not_say_that_it_has_not_run(node):
+    with pytest.raises(TransactionAborted) as raised:
+        await node.actor(Account, "ann").charge_and_time_out()
+    assert (raised.value.executed, EFFECTS["charge"]) == (Executed.YES, 1)
+
+
+@pytest.mark.parametrize(("method", "failures", "charges"), [("only_pay", 0, 0), ("charge_and_pay", 1, 2)])
+async def test_the_method_of_a_step_follows_the_same_rule(node, method, failures, charges):
+    runs = [node.actor(Account, one).pay_in_step(method, other) for one, other in [("ann", "bob"), ("bob", "ann")]]
+    errors = list(filter(None, await asyncio.gather(*runs, return_exceptions=True)))
+    assert (len(errors), EFFECTS["charge"]) == (failures, charges)
+
+
+async def test_a_doomed_attempt_unwinds_past_except_exception(node):
+    for way in ("await", "gather", "nested"):
+        EFFECTS.clear()
+        orders = [(f"{way} tea", f"{way} milk"), (f"{way} milk", f"{way} tea")]
+        shops = [node.actor(Account, f"shop of {first}").book_or_refund for first, _ in orders]
+        await asyncio.gather(*(node.transact(shop, *order, way) for shop, order in zip(shops, orders, strict=True)))
+        assert (EFFECTS["both are locked"] > 2, EFFECTS["refund"]) == (True, 0)
+        assert await balances(node, *orders[0]) == [2, 2]
+
+
+async def test_a_listed_error_is_the_actors_answer_whatever_its_class(node, client):
+    for kind in LISTED:
+        EFFECTS.clear()
+        for access in (node, client):
+            with pytest.raises(OrbitError, match="no bank") as raised:
+                await access.transact(access.actor(Account, "bank").fail, kind, timeout=20)
+            assert type(raised.value).__name__ == kind
+        for is_in_transaction in (False, True):
+            assert await node.actor(Account, "ann").fail_in_step(kind, is_in_transaction) == kind
+        assert EFFECTS["charge"] == 4, kind
+
+
+class Stock:
+    def __init__(self, vote):
+        self.vote = vote
+        self.calls = []
+
+    async def prepare(self, transaction, operations):
+        self.calls.append("prepare")
+        return self.vote
+
+    async def commit(self, transaction):
+        self.calls.append("commit")
+
+    async def abort(self, transaction):
+        self.calls.append("abort")
+
+
+async def test_false_from_prepare_is_a_refusal(node):
+    async def buy(name):
+        await node.actor(Account, "ann").add(-1)
+        node.enlist(AddressableReference.of(name), "take", "tea")
+
+    for vote in (None, True, False):
+        node.two_phase.add(str(vote), stock := Stock(vote))
+    await node.transact(buy, "None")
+    await node.transact(buy, "True")
+    with pytest.raises(TransactionAborted, match="returned False"):
+        await node.transact(buy, "False")
+    assert await balances(node, "ann") == [-2]
+    assert stock.calls in (["prepare"], ["prepare", "abort"])
+
+
+async def test_an_enlisted_method_changes_no_other_actor(node):
+    async def prepare(way):
+        await node.actors.invoke(AddressableReference.of("Account", "ann"), PREPARE, [way, [["pay_by", [way]]]])
+
+    for way in ("call", "caught", "stream", "transaction"):
+        with pytest.raises(InvocationFailed, match=r"no abort would undo that|cannot save anything"):
+            await prepare(way)
+        assert await balances(node, "ann", "bob") == [0, 0]
+    await prepare("reading")
