@@ -72,7 +72,9 @@ class Job(Generic[_Parameters, _Result]):
 
         Args:
             id: the run's name among the runs of this job. If that run exists, it is returned, and nothing starts.
+                A launch with other arguments raises IdempotencyKeyReused.
             rerun: start another run if the run with this id has ended. An id never has two unfinished runs at once.
+                While the job runs, a launch with `after` lets another run follow, and one without `after` raises.
             after: a duration, or a datetime with a time zone. The run begins no earlier. Until then, it does not count
                 towards the concurrency limit of the job's queue.
             priority: in the job's queue, a run with a higher priority starts first.

@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any
 
 from orbit_lite._actors.backlog.waits import SPARE
-from orbit_lite._actors.workers import NodeAddress, has_accepted_work
+from orbit_lite._actors.workers import NodeAddress, has_accepted_work, worker_step_key
 from orbit_lite._client.blocking import BlockingClient
 from orbit_lite._client.client import OrbitClient
 from orbit_lite.errors import ConfigurationError
@@ -38,7 +38,8 @@ class _WorkerClient(OrbitClient):
     ) -> Coroutine[Any, Any, Json]:
         if method.endswith("$start") and has_accepted_work.is_set():  # a job's launch has no timeout and no key
             timeout = SPARE + self._request_timeout
-            keyed_id = f"{secrets.token_hex(16)}/1"  # the form that `origin_of` knows
+            # The form that `origin_of` knows. With the step's key, a retried job finds the runs that it has launched.
+            keyed_id = f"{worker_step_key.get()() or secrets.token_hex(16)}/{secrets.token_hex(8)}"
         return super().invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
 
 

@@ -41,6 +41,7 @@ class Placement(TypedDict, total=False):
         after: the seconds from the run's creation until it may start.
         at: the time from which the run may start, in Unix milliseconds.
         rerun: if an ended run has the same id, start a new run in its place.
+        origin: the `RunRow.origin` of a launch that waits for the end of a running job.
     """
 
     queue_key: str
@@ -49,6 +50,7 @@ class Placement(TypedDict, total=False):
     after: float
     at: int
     rerun: bool
+    origin: str
 
 
 class ChildRun(NamedTuple):

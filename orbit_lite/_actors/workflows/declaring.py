@@ -34,6 +34,8 @@ _KEEP_ATTRIBUTE = "__orbit_workflow__"
 SCHEDULE = "__orbit_schedule__"
 #: The attribute that tells one use of `@workflow` from all others. Copies and decorators keep it.
 DECLARATION = "__orbit_declaration__"
+#: The attribute of the actor class that runs a job.
+IS_JOB = "__orbit_job__"
 #: Seconds for which an ended run is kept by default.
 _KEEP = 7 * 86_400.0
 
@@ -110,6 +112,11 @@ def workflow(
 def is_workflow(function: object) -> bool:
     """Return whether a method, or a proxy's stub for it, is a workflow."""
     return hasattr(function, _KEEP_ATTRIBUTE)
+
+
+def is_job(cls: type) -> bool:
+    """Return whether an actor class runs a job."""
+    return hasattr(cls, IS_JOB)
 
 
 def adopt_workflows(cls: type, functions: Iterable[tuple[str, FunctionType]]) -> None:

@@ -303,12 +303,15 @@ async def test_a_run_that_does_not_fit_pauses_before_any_effect(node, steps, pro
 
 
 @virtual_time
-async def test_added_and_reordered_steps_fit(node):
+async def test_added_and_reordered_steps_fit_after_a_resume(node):
     effects = []
     run = await node.start(code(effects, "a", "b"))
     await asyncio.sleep(60)
     node.script(code(effects, "new", "b", "newer", "a"))
     await node.job.tell("go")
+    await asyncio.sleep(60)
+    assert (await run.status(), effects) == ("paused", ["a", "b"])
+    await run.resume()
     await run.result()
     assert effects == ["a", "b", "new", "newer", "finally"]
 

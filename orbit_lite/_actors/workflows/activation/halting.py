@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from orbit_lite._actors.runs.failure_flags import FLAG_TIMES, failure_flag_of
+from orbit_lite._actors.runs.launch_digests import keep_digests
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState
 from orbit_lite._actors.scheduled.schedule import first_time
@@ -46,6 +47,8 @@ def write_halt(host: RunWriter, run: RunRow) -> None:
         run.ended = host.now()
         run.due = first_time(run.ended, keep_of(host.actor_type.methods.get(run.method)), None, "")
         if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
+            if host.engine.has_version_6():
+                keep_digests(run)
             run.arguments = ""
         host.schedule_expiry(run.id, run.due)
     if run.status in FLAG_TIMES:

@@ -33,7 +33,7 @@ _MAX_DROPS_PER_TURN: Final = 1_000
 _SUSPECT_WAIT: Final = 60_000
 
 
-def _start_time(placement: Placement, now: int) -> int:
+def start_time(placement: Placement, now: int) -> int:
     """Return the start time, in Unix ms, that the launch option `at` or `after` sets for a new run.
 
     Raises OrbitError if the option is invalid.
@@ -130,7 +130,7 @@ class Queueing:
             True if the run must wait. False, with nothing changed, if the start time has come already.
         """
         host = self._host
-        due = _start_time(placement, run.created)
+        due = start_time(placement, run.created)
         if due <= run.created:
             return False
         if not host.engine.has_delays():

@@ -62,6 +62,8 @@ class Steering:
             is_repeat: the sender has made this request before, and only waits for its effect. This matters for a paused
                 run: a new cancellation may end it without running its `finally` blocks, but a repeat never does.
         """
+        if action.is_stop and not is_repeat:
+            await self._starter.following.drop(run)
         if action in (Action.RETRY, Action.FORCE_RETRY):
             if run.status is not RunState.FAILED:
                 raise refusal(f"run {quote(run.id)!r} is {run.status}, and only a failed one can be retried")

@@ -11,6 +11,7 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.runs.failures import Failure
+from orbit_lite._actors.runs.launch_digests import keep_digests
 from orbit_lite._actors.runs.problems import RESUME_ADVICE, needs_only_code
 from orbit_lite._actors.runs.rows import CANCEL, RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
@@ -142,6 +143,9 @@ class Ending:
                 await host.rows.cancel(run, host.now())
             values = parse_arguments(arguments)
             binding = binding_for(replay.method, values)
+            if host.engine.has_version_6():
+                keep_digests(run)
+                run.keeps_order = True
             run.arguments = arguments
             run.first = ledger.next_number + 1  # the keys of steps must differ, also after a round without any
             run.began = host.now()

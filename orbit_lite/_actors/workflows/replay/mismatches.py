@@ -21,7 +21,7 @@ class MismatchKind(enum.Enum):
 
     #: The code asks for other things than the run has saved. Only code that fits helps.
     OTHER_CODE = enum.auto()
-    #: Repeated steps only have other data since a deploy. `resume` accepts them.
+    #: A deploy has only changed the data of repeated steps, or added a step before saved ones. `resume` accepts that.
     OTHER_DATA = enum.auto()
     #: The run may have begun on a Python that orders its steps differently. It pauses for that only once.
     OTHER_PYTHON = enum.auto()

@@ -149,7 +149,7 @@ async def test_an_id_has_one_open_run(node, mailer, method):
         [began] = {await run.result() for run in await asyncio.gather(*launches)}
         assert began - now == pytest.approx(60 + 100 * number, abs=5)
     assert len([run async for run in node.runs(getattr(Mailer, method))]) == 3
-    assert await (await node.launch(getattr(mailer, method), id="sync")).result() == began
+    assert await (await node.launch(getattr(mailer, method), 40, id="sync")).result() == began
 
 
 @pytest.mark.parametrize("run_id", ["sync", "🙂" * 128], ids=["short", "longest"])

@@ -16,6 +16,7 @@ from tests.actors.workflows.conftest import findings_for
 pytestmark = pytest.mark.real_loop
 
 DAY = 86_400
+IS_LATE = "would run after the steps that follow it"
 Cart = make_dataclass("Cart", ["item"])
 LargerCart = make_dataclass("Cart", ["item", ("gift", bool, False)])
 
@@ -51,7 +52,10 @@ class Deploy:
         return self.context.step(name, self.effect, *args or [name])
 
     async def go(self, code, *, after=600, then=600):
-        """Return the result or the status. `actors check` must have foretold a pause, which has no effects."""
+        """Return the result or the status. `actors check` must have foretold a pause, which has no effects.
+
+        An operator resumes a run that has paused only for a new step.
+        """
 
         async def flow(me):
             self.context = me.context
@@ -71,6 +75,11 @@ class Deploy:
         assert bool(findings) == (status == "paused"), (findings, status.problem)
         if findings:
             assert self.effects == before
+        if IS_LATE in status.problem:
+            await self.run.resume()
+            await asyncio.sleep(then)
+            status = await self.run.status()
+        if status == "paused":
             self.problem, self.is_new = status.problem, False
             await self.node.deploy()
             await self.run.resume()
@@ -627,6 +636,10 @@ async def test_a_new_step_that_has_failed_can_be_tried_again(node, new, before, 
     await asyncio.sleep(60)
     new.is_new = True
     await asyncio.sleep(600)
+    if before == "step":
+        assert IS_LATE in (await run.status()).problem
+        await run.resume()
+        await asyncio.sleep(10)
     for _ in range(2):
         status = await run.status()
         assert status == ("paused" if before == "step" else "failed")
@@ -657,7 +670,7 @@ async def test_resume_does_not_repeat_a_new_step_whose_failure_was_handled(node,
     run = await node.start(flow)
     await asyncio.sleep(60)
     new.is_new = True
-    for new.name, status in (("ship", "waiting"), ("renamed", "paused"), ("ship", "waiting")):
+    for new.name, status in (("ship", "paused"), ("ship", "waiting"), ("renamed", "paused"), ("ship", "waiting")):
         await run.resume()
         await asyncio.sleep(60)
         assert await run.status() == status
