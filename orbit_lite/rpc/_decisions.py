@@ -91,7 +91,10 @@ def _plain_function(function: Any) -> Any:
     while isinstance(function, partial):
         function = function.func
     function = getattr(function, "__func__", function)
-    return type(function).__call__ if callable(function) and isfunction(type(function).__call__) else function
+    if isfunction(function) or not callable(function):
+        return function
+    method = type(function).__call__
+    return method if isfunction(method) else function
 
 
 def _name_of(function: Callable[..., object]) -> str:

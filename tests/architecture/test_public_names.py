@@ -72,5 +72,13 @@ def test_an_unknown_name_is_an_attribute_error() -> None:
 def test_importing_the_package_loads_only_what_finds_names_and_old_paths() -> None:
     program = "import sys, orbit_lite; print(*(m for m in sys.modules if m.startswith(('orbit_lite.', 'betterproto'))))"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
-    finders = "_compat", "_compat.paths", "_compat.relocated", "_lazy", "_left_out"
+    finders = (
+        "_compat",
+        "_compat.paths",
+        "_compat.relocated",
+        "_lazy",
+        "_left_out",
+        "_runtime",
+        "_runtime.grpclib_guards",
+    )
     assert set(loaded) == {f"orbit_lite.{name}" for name in finders}
