@@ -15,7 +15,7 @@ HELP: Mapping[str, str] = {
     "orbit_actor_call_duration_seconds": "Duration of the calls to the actors on this node, by type and method.",
     "orbit_server_connections": "Open connections that the server has accepted; in `orbit-lite run`, on both ports.",
     "orbit_server_running_calls": "Calls whose handler has not ended, including open streams.",
-    "orbit_server_shed_total": "Calls that were refused after waiting for `max_queue_time` or `max_thread_wait`.",
+    "orbit_server_shed_total": "Calls that the server has refused with `LoadShed`, because it was overloaded.",
     "orbit_server_busy_threads": "Threads that run a handler with `in_thread`. Only in `orbit-lite run`.",
     "orbit_server_calls_waiting_for_thread": "Calls that wait for a thread. Only in `orbit-lite run`.",
     # connections to others

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from grpclib.const import Cardinality
 
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import Executed, LoadShed, OrbitError
 from orbit_lite.rpc import Channel, ServerConfig
 from tests.laws.serving.apps.probe import Note
 from tests.laws.serving.callers import UNARY
@@ -356,3 +356,33 @@ async def test_an_overloaded_server_sheds_calls(served, caller):
     async with asyncio.timeout(PATIENCE / 2), Channel.from_url(url) as channel:
         await asyncio.gather(*[call_until_shed() for _ in range(100)])
     assert "shedding calls" in served.log
+
+
+@limit("max_concurrent_calls", app="capped", callers=["native", "web"])
+async def test_a_cap_sheds_further_calls_but_no_critical_one(served, caller):
+    def call(**metadata):
+        return channel.unary_unary("/laws.Probe/UNARY_UNARY", Note(), Note, metadata=metadata)
+
+    async def hold_a_place(**metadata):
+        name = f"capped-{next(NAMES)}"
+        task = asyncio.ensure_future(call(name=name, sleep="600", **metadata))
+        holders[name] = task
+        await served.until(lambda: f"{name} began" in served.events)
+
+    holders, critical = {}, {"orbit-critical": "1"}
+    url = f"http://127.0.0.1:{served.port}" if caller == "native" else f"grpc-web+http://127.0.0.1:{served.http_port}"
+    async with Channel.from_url(url) as channel:
+        try:
+            for metadata in (critical, {}, {}):
+                await hold_a_place(**metadata)
+            with pytest.raises(LoadShed, match="max_concurrent_calls, 2") as raised:
+                await call(name="surplus")
+            assert raised.value.executed is Executed.NO
+            await call(**critical)
+        finally:
+            for task in holders.values():
+                task.cancel()
+            await asyncio.wait(holders.values())
+        await served.until(lambda: all(f"{name} ended" in served.events for name in holders))
+        await call()
+    assert "surplus began" not in served.events

@@ -1,0 +1,146 @@
+"""Limit the running calls of a method whose calls queue inside their handlers until they expire. Without I/O.
+
+Queue time shows only the wait before a handler. Calls can also queue inside it: for a database's pool, for a thread, or
+for the event loop at each `await`. Expiries alone do not show that, since long polls and the calls of a hung dependency
+expire, too. A queue leaves a longer trace: first quick answers, and then more running calls, a steady flow of late
+answers, and mostly expiries. Only this trace cuts the limit. Otherwise a limit rises, or ends.
+
+A dependency that slows down by itself can leave the same trace. But then the cut brings no quick answers, so it ends
+after `TRIAL`, and is not repeated.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+#: A trace has so many quick answers in a row, so many late answers, and so many more expiries than late answers.
+RUN = 8
+#: An answer is quick within this part of its timeout, and late after it.
+QUICK = 0.5
+#: While most calls expire, a queue answers only after this part of the timeout. A long poll is answered at any time.
+LAST = 0.9
+#: The late answers that an earlier answer outweighs. If many calls do not queue, a limit would refuse those, too.
+WEIGHT = 2
+#: Late answers are steady once they have come for this part of a timeout. One event may answer many long polls at once.
+STEADY = 0.25
+#: The factor by which the running calls, and their seconds, must have grown since answers were quick.
+MORE = 1.5
+#: Of the calls that ran when answers were last quick, a cut leaves this part.
+CUT = 0.4
+#: The least that a call adds to a limit that is in use when the call ends.
+GROWTH = 0.125
+#: The timeouts within which a cut must bring a quick answer: one for the old calls to end, and half for a new one.
+TRIAL = 1.5
+
+
+class MethodLimit:
+    """How many unary calls of one method may run at once. Only calls with a deadline count.
+
+    Times are monotonic seconds. A call's *crowd* is the number of running calls when it began, itself included.
+
+    Attributes:
+        running: the calls that have begun, and not ended.
+        most: the limit. Ask `refuses` about a call that finds so many running.
+        late: the late answers that no earlier answer has outweighed.
+    """
+
+    def __init__(self) -> None:
+        self.running = 0
+        self.most = inf
+        self.late = 0
+        self._quick = 0  # quick answers in a row
+        self._quick_crowd = inf  # the crowd at the end of the last run of quick answers; inf: no run since the last cut
+        self._quick_took = 0.0  # the seconds of that run's last answer
+        self._expiries = 0  # less late answers, from 0 to RUN
+        self._mostly_expire = False  # from when `_expiries` reaches RUN until it is 0 again
+        self._late_took = self._timeout = 0.0  # of the last late answer
+        self._first_late_at = self._last_late_at = -inf
+        self._cut_at = self._ends_at = -inf
+
+    def refuses(self, timeout: float, now: float) -> bool:
+        """Decide about a new call that finds the limit reached. A limit ends if it has refused none for a timeout."""
+        if now > self._ends_at:
+            self.most = inf
+            return False
+        if timeout > 2 * self._timeout:  # it can outwait the queue
+            return False
+        if self._quick or self._quick_crowd < inf:  # the cut has helped
+            self._ends_at = max(self._ends_at, now + self._timeout)
+        return True
+
+    def begin(self) -> int:
+        """Count a call as running, and return its crowd."""
+        self.running += 1
+        return self.running
+
+    def outweigh(self) -> None:
+        """Weigh an answer that has not queued against the late answers."""
+        self.late = max(0, self.late - WEIGHT)
+
+    def end(self, crowd: int, started: float, timeout: float, now: float, is_answered: bool) -> None:
+        """Record the end of a call. A caller who leaves late counts as an expiry: a proxy hides a part of the wait."""
+        self.running -= 1
+        if started <= self._cut_at:  # it says nothing about the last cut
+            return
+        used = (now - started) / timeout
+        if self.running + 1 >= self.most:  # by Little's law, a quick answer has left room for QUICK / used calls
+            self.most += max(GROWTH, QUICK / max(used, QUICK / 2) - 1) if is_answered else GROWTH
+        if used < QUICK:
+            if is_answered:
+                self._count_quick(crowd, now - started)
+            return
+        self._quick = 0
+        if is_answered:
+            self._count_late(started, timeout, now)
+        else:
+            self._expiries = min(RUN, self._expiries + 1)
+        if self._shows_a_queue(now):
+            self._cut(now)
+        elif self._expiries == RUN:
+            self._mostly_expire = True
+
+    def _count_quick(self, crowd: int, took: float) -> None:
+        self._quick += 1
+        if self._quick < RUN:
+            self.outweigh()
+            return
+        self._quick_crowd, self._quick_took = crowd, took
+        self.late = self._expiries = 0
+        self._mostly_expire = False
+
+    def _count_late(self, started: float, timeout: float, now: float) -> None:
+        self._expiries = max(0, self._expiries - 1)
+        if not self._mostly_expire:
+            if started > self._last_late_at:  # a queue that moves answers other calls while one waits
+                self.late = 0
+        elif not self._expiries:
+            self._mostly_expire = False
+            self.late = 0
+        elif now - started < LAST * timeout:
+            self.outweigh()
+            return
+        if not self.late:
+            self._first_late_at = now
+        self.late += 1
+        self._last_late_at = now
+        self._late_took, self._timeout = now - started, timeout
+
+    def _shows_a_queue(self, now: float) -> bool:
+        steady = self._timeout * (1 if self._mostly_expire else STEADY)  # the queue that a hang leaves may clear itself
+        if self.late < RUN or self._last_late_at - self._first_late_at < steady:
+            return False
+        if self._late_took < MORE * self._quick_took:  # only the timeouts have become shorter
+            return False
+        have_grown = self.running > MORE * self._quick_crowd
+        do_expire = self._expiries == RUN
+        if now < self._ends_at:  # a limit that helps need not wait for both signs
+            return have_grown or (do_expire and self._quick_crowd < inf)
+        return have_grown and do_expire
+
+    def _cut(self, now: float) -> None:
+        self.most = max(1, CUT * self._quick_crowd)
+        self._quick_crowd = inf
+        self.late = self._expiries = 0
+        self._mostly_expire = False
+        self._cut_at = now
+        self._ends_at = now + TRIAL * self._timeout

@@ -1,0 +1,94 @@
+"""Count a server's running calls, and shed a new call if the server or its method has no place for it.
+
+The server has `max_concurrent_calls` places. A method has as many as its `MethodLimit` says.
+A critical call needs none.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from math import ceil
+from time import monotonic
+from typing import Any, cast
+
+from orbit_lite.errors import LoadShed, Status
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc._log_limit import LogLimit
+from orbit_lite.rpc.server._attributes import ServerAttributes
+from orbit_lite.rpc.server._calls.method_limit import MethodLimit
+from orbit_lite.rpc.server.call import ServerCall
+from orbit_lite.rpc.wire.errors import StatusReply
+from orbit_lite.rpc.wire.headers import RequestHead
+from orbit_lite.rpc.wire.overload import is_actor_call, is_critical, overloaded_reply, shed_reply
+
+log = logging.getLogger("orbit_lite.rpc")
+
+
+class Places:
+    """The places of a server's running calls.
+
+    Attributes:
+        held: the calls that hold a place. Each has its method's limit if that counts it, with its crowd and timeout.
+        methods: by path, the limits of the methods whose calls have held a place.
+    """
+
+    def __init__(self, attributes: ServerAttributes) -> None:
+        self.held: dict[ServerCall[Any, Any], tuple[MethodLimit, int, float] | None] = {}
+        self.methods: defaultdict[str, MethodLimit] = defaultdict(MethodLimit)
+        self._attributes = attributes
+        self._warnings = LogLimit()
+
+    def is_full(self) -> bool:
+        """Return whether `max_concurrent_calls` are running."""
+        cap = self._attributes.config.max_concurrent_calls
+        return cap is not None and len(self.held) >= cap
+
+    def inspect(self, block: HeaderBlock, head: RequestHead) -> StatusReply | None:
+        """Return the status that sheds a new call, or None if the call may begin."""
+        if self.is_full() and not is_critical(block.fields):
+            cause = f"it runs max_concurrent_calls, {len(self.held)}"
+            self._count_shed(cause)
+            return shed_reply(0.0, cause)
+        limit = self.methods.get(head.path)
+        if limit is None or limit.running < limit.most or head.timeout is None or is_critical(block.fields):
+            return None
+        if not limit.refuses(head.timeout, monotonic()):
+            return None
+        cause = f"calls of {head.path} have expired in their handlers, so only {ceil(limit.most)} may run at once"
+        self._count_shed(cause)
+        return overloaded_reply(cause)  # a client must not hold back its calls of other methods for that
+
+    def take(self, call: ServerCall[Any, Any], head: RequestHead) -> None:
+        """Give a place to a call whose handler has not ended at once."""
+        config = self._attributes.config
+        # All actors share one method, so that its calls have no queue in common.
+        has_limit = call.method.is_unary and config.max_queue_time is not None and not is_actor_call(head.path)
+        timeout = head.timeout if has_limit else None
+        if timeout is None and config.max_concurrent_calls is None:
+            return
+        if is_critical(cast(HeaderBlock, call.stream.head).fields):
+            return
+        if timeout is None:
+            self.held[call] = None
+        else:
+            limit = self.methods[head.path]
+            self.held[call] = limit, limit.begin(), timeout
+
+    def note_ended_at_once(self, path: str) -> None:
+        """Record a call that has needed no place, such as one that a cache has answered."""
+        if (limit := self.methods.get(path)) is not None and limit.late:
+            limit.outweigh()
+
+    def free(self, call: ServerCall[Any, Any]) -> None:
+        """Free the place of a call whose handler has ended, if it has one."""
+        if (counted := self.held.pop(call, None)) is not None:
+            limit, crowd, timeout = counted
+            is_answered = not call.is_abandoned and call.status is not Status.DEADLINE_EXCEEDED
+            limit.end(crowd, call.started, timeout, monotonic(), is_answered)
+
+    def _count_shed(self, cause: str) -> None:
+        queue = self._attributes.queue
+        queue.shed += 1
+        if self._warnings.allows(monotonic()):
+            log.warning("overloaded: %s; %d calls shed so far", cause, queue.shed, extra={"code": LoadShed.orb_code})

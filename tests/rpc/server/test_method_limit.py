@@ -1,0 +1,78 @@
+"""The limit of a method's running calls, in seeded scenes and virtual time."""
+
+import asyncio
+from math import inf
+
+import pytest
+
+from orbit_lite.testing import virtual_time
+from tests.rpc.server.limit_scenes import CAPACITY, HEALTHY, Database, Scene, overload
+
+pytestmark = pytest.mark.seeds(2, of=20)
+
+
+@pytest.mark.parametrize("play", HEALTHY, ids=lambda play: play.__name__)
+@virtual_time
+async def test_a_healthy_system_is_not_shed(play, seed):
+    scene = Scene(seed)
+    await play(scene)
+    assert len(scene.ends) > 300
+    assert scene.outcomes()["shed"] == 0
+
+
+@pytest.mark.parametrize("load", [1.5, 3, 6])
+@virtual_time
+async def test_an_overloaded_pool_answers_at_its_capacity(load, seed):
+    scene = Scene(seed)
+    await overload(scene, load)
+    assert scene.outcomes(30, 60)["answered"] > 0.85 * CAPACITY * 30
+
+
+@virtual_time
+async def test_a_slight_overload_loses_little_although_its_limit_comes_and_goes(seed):
+    scene = Scene(seed)
+    await overload(scene, 1.2, until=150)
+    assert scene.outcomes(0, 150)["answered"] > 0.85 * CAPACITY * 150
+
+
+@virtual_time
+async def test_an_overload_that_begins_with_a_hang_gets_its_limit_later(seed):
+    scene = Scene(seed)
+    await overload(scene, 1.5, until=200, hang=(3, 11))
+    assert scene.outcomes(0, 11)["shed"] == 0
+    assert scene.outcomes(180, 200)["answered"] > 0.85 * CAPACITY * 20
+
+
+@virtual_time
+async def test_the_limit_ends_with_the_overload(seed):
+    scene = Scene(seed)
+    database = await overload(scene, 3, until=30)
+    await scene.arrive(CAPACITY / 2, 35, 50, lambda: scene.call(database.query, 5))
+    await asyncio.gather(*(scene.call(database.query, 5) for _ in range(50)))
+    assert scene.outcomes(0, 30)["shed"] > 0
+    assert list(scene.outcomes(35)) == ["answered"]
+
+
+@virtual_time
+async def test_a_caller_who_can_outwait_the_queue_is_not_shed(seed):
+    scene = Scene(seed)
+    database = Database(scene, 0.75)
+    hasty = asyncio.create_task(scene.arrive(40, 0, 30, lambda: scene.call(database.query, 5)))
+    await asyncio.sleep(20)
+    outcomes = await asyncio.gather(*(scene.call(database.query, 60) for _ in range(30)))
+    await hasty
+    assert scene.outcomes(0, 20)["shed"] > 0
+    assert set(outcomes) == {"answered"}
+
+
+@virtual_time
+async def test_a_limit_that_cannot_help_ends_after_one_and_a_half_timeouts(seed):
+    scene = Scene(seed)
+
+    def slower_and_slower():
+        return asyncio.sleep(min(scene.now / 4, 2.2) * scene.dice.uniform(0.8, 1.2))
+
+    await scene.arrive(30, 0, 40, lambda: scene.call(slower_and_slower, 2))
+    refusals = [at for at, outcome in scene.ends if outcome == "shed"]
+    assert 0 < refusals[-1] - refusals[0] <= 3
+    assert scene.limit.most == inf
