@@ -47,8 +47,10 @@ class Store:
     def _execute(self, index: int, command: Json) -> Json:
         match command:
             case {"do": "put", "key": str(key), "value": str(value)}:
-                name = command.get("lock")
-                if name is not None and not self._is_held(name, command.get("token")):
+                name, token = command.get("lock"), command.get("token")
+                if name is None and token is not None:  # the write would not be fenced
+                    return {"refused": "a malformed command: a token needs its lock"}
+                if name is not None and not self._is_held(name, token):
                     return {"refused": "the token is stale"}
                 self.values[key] = value
                 return {"ok": True}

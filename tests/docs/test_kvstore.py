@@ -85,6 +85,7 @@ def test_the_store_refuses_malformed_commands_and_an_expiry_after_a_renewal():
     store = EXAMPLE["Store"]()
     for data in (b"\xff", b"[]", b'{"do": "put"}', b'{"do": "put", "key": "", "value": "", "lock": []}'):
         assert b"malformed" in store.apply(1, data)
+    assert b"needs its lock" in store.apply(1, b'{"do": "put", "key": "", "value": "", "token": 3}')
     lock = b'{"do": "lock", "name": "x", "owner": "ann", "seconds": 1}'
     assert store.apply(2, lock) == store.apply(3, lock) == b'{"token": 2}'
     store.apply(4, b'{"do": "expire", "name": "x", "renewed": 2}')

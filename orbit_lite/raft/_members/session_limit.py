@@ -3,7 +3,7 @@
 The limit decides which clients the table of sessions forgets, and so which commands of the log are refused. A node that
 applied the log under another limit would reach another state than its peers, or than it had before its restart.
 
-So a founder saves its setting, and a node that joins saves its leader's limit before it takes any entry or snapshot.
+So the first founder saves its setting, and each other node saves the cluster's limit before any entry or snapshot.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.ports import LogStore
 from orbit_lite.raft.trust import Introduction
 
-__all__ = ["LimitAdoption", "LimitComparison", "keep_limit", "saved_limit"]
+__all__ = ["LimitAdoption", "LimitComparison", "keep_limit", "saved_limit", "take_limit"]
 
 _log = logging.getLogger("orbit_lite.raft")
 
@@ -50,6 +50,24 @@ def keep_limit(node_id: NodeId, store: LogStore, setting: int, *, has_log: bool)
             *(node_id, setting, limit, limit),
         )
     return limit
+
+
+async def take_limit(
+    core: RaftCore,
+    store: LogStore,
+    limit: int,
+    in_thread: Callable[[Callable[[], Any]], Awaitable[Any]],
+    on_limit: Callable[[int], None],
+) -> None:
+    """Save the cluster's limit for a node without a log, and call `on_limit` if that changes the node's limit."""
+    if limit == saved_limit(store):
+        return
+    await in_thread(partial(store.remember_peer, SESSION_LIMIT, str(limit)))
+    on_limit(limit)
+    _log.warning(
+        "node %s ignores max_sessions=%d, and takes its cluster's max_sessions=%d. Set it to %d",
+        *(core.node_id, core.config.max_sessions, limit, limit),
+    )
 
 
 @dataclass(eq=False, repr=False)
@@ -99,13 +117,8 @@ class LimitAdoption:
                 "If the cluster has another limit, replace this member, and start it with that limit",
                 *(self.core.node_id, leader, saved_limit(self.store)),
             )
-        elif limit != saved_limit(self.store):
-            await self.in_thread(partial(self.store.remember_peer, SESSION_LIMIT, str(limit)))
-            self.on_limit(limit)
-            _log.warning(
-                "node %s ignores max_sessions=%d, and takes its cluster's max_sessions=%d. Set it to %d",
-                *(self.core.node_id, self.core.config.max_sessions, limit, limit),
-            )
+        else:
+            await take_limit(self.core, self.store, limit, self.in_thread, self.on_limit)
         self._source = leader
 
 

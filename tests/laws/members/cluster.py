@@ -7,8 +7,8 @@ from itertools import permutations
 from pathlib import Path
 
 from orbit_lite import GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, start_raft_server
-from orbit_lite.raft import ChangeRefused, RaftConfig
-from orbit_lite.storage import SqliteLogStore
+from orbit_lite.raft import ChangeRefused, Configuration, Member, RaftConfig, bootstrap_state
+from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 
 #: Without trailing entries, a member that has missed a snapshot's entries needs that snapshot.
 CONFIG = RaftConfig(
@@ -20,6 +20,14 @@ PATIENCE = 30
 def known_stores(store):
     """Return what a store remembers of its peers, without its own `max_sessions`."""
     return {name: text for name, text in store.peers().items() if name.key != "max_sessions"}
+
+
+def founded_store(founders, store_id=""):
+    """Return the store of one of several founders that has begun without asking the others, as in 0.14.0."""
+    from orbit_lite.raft.core.configurations import founding_id  # earlier releases run this module, too
+
+    configuration = Configuration("default", tuple(map(Member, founders)), founding_id("default", founders, ""))
+    return MemoryLogStore(store_id, bootstrap_state(configuration))
 
 
 class Tally:
@@ -107,8 +115,6 @@ class Cluster:
     async def found(self, names):
         for machine in self.founders(names):
             await machine.start()
-            if len(self.healthy()) > len(names) / 2:
-                await machine.node.read(timeout=PATIENCE)  # the later founders find a leader, and never campaign
         await self.rest()
 
     async def aclose(self):

@@ -15,7 +15,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.cluster import consensus
 from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
-from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig, RaftConsensus
+from orbit_lite.raft import ClusterMismatch, JoinRefused, NotLeader, RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
 from relay import Relay
@@ -123,6 +123,20 @@ async def test_founders_that_name_different_nodes_never_lead_apart() -> None:
         with pytest.raises(JoinRefused, match=r"founded apart.*empty data directory and --join HOST:PORT"):
             await second.serve_forever()
         assert first.consensus.get_cluster_nodes() == [first.node_id]
+
+
+async def test_seeds_with_empty_folders_found_nothing_until_all_have_answered(reserve_port) -> None:
+    ports = {name: reserve_port() for name in ("n1", "n2", "n3")}
+    seeds = ",".join(f"{name}@http://127.0.0.1:{port}" for name, port in ports.items())
+    first, second, third = (
+        OrbitNode(config(name, port=port, raft=True, seed_nodes=seeds)) for name, port in ports.items()
+    )
+    async with first, second:
+        with pytest.raises(NotLeader, match=r"n3\) does not answer"):
+            await second.consensus.read(timeout=2)
+        assert not first.readiness().is_ready
+        async with third:
+            await addresses(first, first, second, third)
 
 
 async def test_a_node_that_can_never_join_ends_and_says_why() -> None:

@@ -15,7 +15,7 @@ from orbit_lite.raft.trust import Introduction, check_store, without_future
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
-from tests.laws.members.cluster import known_stores
+from tests.laws.members.cluster import founded_store, known_stores
 
 ME, OTHER, NEW, STRANGER = (NodeId(name) for name in ("me", "other", "new", "stranger"))
 
@@ -47,7 +47,8 @@ class Asking(MemoryTransport):
 
 
 async def started(transport: Asking, *, join: bool = False) -> RaftConsensus:
-    node = RaftConsensus(ME, [ME, OTHER], store=MemoryLogStore("mine"), join=join)
+    store = MemoryLogStore("mine") if join else founded_store([ME, OTHER], "mine")
+    node = RaftConsensus(ME, [ME, OTHER], store=store, join=join)
     await node.start(transport)
     return node
 

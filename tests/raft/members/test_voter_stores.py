@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from orbit_lite import RaftConsensus
-from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryTransport
+from tests.laws.members.cluster import founded_store
 from tests.raft.test_consensus_faults import NAMES, Lab, in_virtual_time
 
 
@@ -42,7 +42,7 @@ async def late_founder(lab):
     leader = await lab.leader()
     (voter,) = lab.followers()
     await leader.remember_peer(voter.node_id, voter.introduction().store)
-    node = lab.network.nodes[NAMES[2]] = RaftConsensus(NAMES[2], NAMES, store=MemoryLogStore())
+    node = lab.network.nodes[NAMES[2]] = RaftConsensus(NAMES[2], NAMES, store=founded_store(NAMES))
     node.store.remember_peer(leader.node_id, leader.introduction().store)
     transport = Asking(lab.network, node.node_id)
     await node.start(transport)

@@ -9,7 +9,7 @@ from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_serv
 from orbit_lite.errors import ParseError
 from orbit_lite.raft import ChangeRefused, Configuration, Member, ProposalDropped, RaftConfig, bootstrap_state
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
-from tests.laws.members.cluster import PATIENCE, Tally
+from tests.laws.members.cluster import PATIENCE, Tally, founded_store
 from tests.laws.members.deployment import NO_ELECTIONS, deployed, elect, until
 
 pytestmark = pytest.mark.pypy
@@ -29,6 +29,8 @@ def member(reserve_port):
             election_timeout_max=NO_ELECTIONS.election_timeout_max,
             max_sessions=max_sessions,
         )
+        if store is None and len(founders) > 1:  # founders of this version would avoid these mistakes
+            store = founded_store(founders, name.key)
         store = store or MemoryLogStore(store_id or name.key)
         machines = {"first": Tally(), "second": Tally()}
         node = RaftConsensus(name, founders, config, store=store, machines=machines, join=not founders)

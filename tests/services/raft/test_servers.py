@@ -16,6 +16,7 @@ from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.services import RaftAdminClient, RaftAdminService, raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit import lite
+from tests.laws.members.cluster import founded_store
 from tests.raft.test_consensus import CONFIG, Ledger
 from tests.raft.test_transfer import Book, File
 
@@ -152,6 +153,7 @@ async def test_a_removal_that_no_majority_has_is_not_final_after_a_restart(membe
 @pytest.mark.parametrize("members", ["orbit-lite"], indirect=True)
 @pytest.mark.parametrize("command", ["today's", "forced", "of 0.6.0, which has made the check itself"])
 async def test_an_operators_removal_keeps_the_majority_unless_it_is_forced(members, command):
+    members.stores = {name: founded_store(NAMES) for name in NAMES}  # C never starts
     node = await members.start(A)
     other = await members.start(B)
     await node.read()
@@ -180,6 +182,7 @@ async def test_a_stranger_is_refused(members):
 
 
 async def test_a_first_write_names_the_founder_that_it_waits_for(members):
+    members.stores = {name: founded_store(NAMES) for name in NAMES}
     nodes = [await members.start(name) for name in (A, B)]
     for node in nodes:
         await node.read()
@@ -189,6 +192,7 @@ async def test_a_first_write_names_the_founder_that_it_waits_for(members):
 
 
 async def test_a_first_write_names_a_founder_that_accepts_connections_but_is_silent(members):
+    members.stores = {name: founded_store(NAMES) for name in NAMES}
     nodes = [await members.start(name) for name in (A, B)]
     for node in nodes:
         await node.read()
