@@ -21,14 +21,15 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
 from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.credentials import read_password, tls_context
+from orbit_lite._store.postgres.credentials import read_password, tls_context, with_default_files
 from orbit_lite._store.postgres.driver import Backend, Driver, Server, server_error, start_tls
 from orbit_lite._store.postgres.login import Refused
 from orbit_lite._system import need_posix, unix_family
+from orbit_lite._text import is_loopback
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 
@@ -63,6 +64,8 @@ _POOLER_REFUSES: Final = re.compile(
     r"|user not found|SSL required|unsupported (options )?startup parameter|login rejected|not allowed$"
     r"|no authentication method|no pg_hba.conf entry|bouncer config error"
 )
+#: With TLS 1.3, a server refuses a client's certificate after the handshake, and its reset may overtake its alert.
+_TLS_FAILURES: Final = (ssl.SSLError, ConnectionResetError)
 #: OpenSSL's reasons for a handshake that will fail again: the server refuses our certificate, or the versions differ.
 _TLS_REFUSED: Final = re.compile(r"CERTIFICATE|UNKNOWN_CA|PROTOCOL|HANDSHAKE_FAILURE|WRONG_VERSION")
 
@@ -268,28 +271,31 @@ class Connection:
         address = self.address
         if address.hosts[position][0].startswith("/") or address.sslmode == "disable":
             return self._dial(position, None)
-        try:
-            context = tls_context(address)
-        except (OSError, ValueError) as error:
-            raise ConfigurationError(f"cannot read the certificates for the database: {error}") from error
+        with_files = with_default_files(address)
+        context = cache(partial(tls_context, with_files))
         insists = address.sslcert or address.sslrootcert or address.sslnegotiation == "direct"
         if insists or address.sslmode not in ("allow", "prefer"):
+            context()  # a wrong file is an error even while the server is down
             return self._dial(position, context, needs_tls=True)
         first, second = (None, context) if address.sslmode == "allow" else (context, None)
         try:
             return self._dial(position, first)
         except Exception as error:
-            if not _refuses_transport(error):
+            # Where TLS fails because of a default file, libpq goes on in plain text. That must not cross a network.
+            if first is not None and with_files != address and _is_tls_failure(error):
+                if not _is_local(address, position):
+                    raise
+            elif not _refuses_transport(error):
                 raise
             self._disconnect()
             try:
                 return self._dial(position, second)
             except Exception as later:
                 if _refuses_transport(later):
-                    raise error from later
+                    raise error from error.__cause__  # `_translate` reads the cause
                 raise
 
-    def _dial(self, position: int, context: ssl.SSLContext | None, *, needs_tls: bool = False) -> Driver:
+    def _dial(self, position: int, context: Callable[[], ssl.SSLContext] | None, *, needs_tls: bool = False) -> Driver:
         address = self.address
         host, port = address.hosts[position]
         try:
@@ -337,6 +343,8 @@ class Connection:
         cause = error.__cause__ or error
         code, text = server_error(error) or ("", str(cause) or type(cause).__name__)
         message = f"the database at {self.address}: {text}{code and f' (SQLSTATE {code})'}"
+        if is_login and isinstance(cause, _TLS_FAILURES):
+            message += _default_files_note(self.address)
         if code in _CONFLICTS:
             return Conflict(message)
         if code.startswith(_MISCONFIGURED) or (is_login and _is_lasting(cause, code, text)):
@@ -398,6 +406,27 @@ def _is_lasting(cause: BaseException, code: str, text: str) -> bool:
     if isinstance(cause, ssl.SSLError):
         return _TLS_REFUSED.search(getattr(cause, "reason", None) or "") is not None
     return code.startswith(_WRONG_OPTIONS) or isinstance(cause, Refused | UnicodeError)  # an invalid host name
+
+
+def _is_tls_failure(error: Exception) -> bool:
+    """Return whether a login has failed in the TLS handshake, or while it read the files for that."""
+    return isinstance(error, (ConfigurationError, *_TLS_FAILURES)) or isinstance(error.__cause__, _TLS_FAILURES)
+
+
+def _is_local(address: Address, position: int) -> bool:
+    """Return whether the host at this position in the address is this machine, by its name and by its `hostaddr`."""
+    hostaddr = address.hostaddr[position] if address.hostaddr else ""
+    return is_loopback(address.hosts[position][0]) and (not hostaddr or is_loopback(hostaddr))
+
+
+def _default_files_note(address: Address) -> str:
+    """Return a sentence that names the default files of libpq that are used with this address, or "" for none."""
+    found = with_default_files(address)
+    files = {found.sslrootcert, found.sslcrl, found.sslcert} - {address.sslrootcert, address.sslcrl, address.sslcert}
+    if not files:
+        return ""
+    advice = "Name others by sslrootcert, sslcrl or sslcert, or send no certificate by sslcertmode=disable"
+    return f". Like psql, the node uses {', '.join(sorted(files))}. {advice}"
 
 
 def _refuses_transport(error: Exception) -> bool:

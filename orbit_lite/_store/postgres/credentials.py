@@ -6,19 +6,21 @@ import logging
 import os
 import re
 import ssl
+from dataclasses import replace
 from typing import Final
 
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.login import raw
+from orbit_lite._system import IS_WINDOWS
 from orbit_lite._system.files import mode_allows
 from orbit_lite._system.tls import add_missing_roots
 from orbit_lite._text import decode, path_of
+from orbit_lite.errors import ConfigurationError
 
 _log = logging.getLogger("orbit_lite.records")
 
 #: A line of .pgpass: host, port, database, user and password. A backslash escapes the next character.
 _ENTRY: Final = re.compile(rb":".join([rb"((?:\\.|[^:])*)"] * 5))
-_USUAL_ROOTS: Final = "~/.postgresql/root.crt"
 
 
 def read_password(address: Address, host: str, port: int) -> bytes:
@@ -47,11 +49,42 @@ def read_password(address: Address, host: str, port: int) -> bytes:
     return b""
 
 
+def with_default_files(address: Address) -> Address:
+    """Return the address with libpq's default files for TLS, where they exist and the address names no others.
+
+    The source is "SSL Support" in libpq's manual.
+    """
+    roots = address.sslrootcert or _default_file("root.crt")
+    revoked = address.sslcrl
+    if roots not in ("", "system") and not revoked and not address.sslcrldir:
+        revoked = _default_file("root.crl")
+    certificate = address.sslcert
+    if not certificate and address.sslcertmode != "disable":
+        certificate = _default_file("postgresql.crt")
+    return replace(address, sslrootcert=roots, sslcrl=revoked, sslcert=certificate)
+
+
+def _default_file(name: str) -> str:
+    """Return the path of a file in libpq's folder of this user, or "" if the user can see no such file."""
+    folder = os.path.expandvars(r"%APPDATA%\postgresql") if IS_WINDOWS else os.path.expanduser("~/.postgresql")
+    path = os.path.join(folder, name)
+    return path if os.path.exists(path) else ""
+
+
 def tls_context(address: Address) -> ssl.SSLContext:
     """Build the TLS context for connecting to PostgreSQL, from the address's `ssl…` parameters.
 
-    Raises OSError or ValueError.
+    Raises ConfigurationError.
     """
+    try:
+        return _tls_context(address)
+    except (OSError, ValueError) as error:
+        names = address.sslrootcert, address.sslcrl, address.sslcrldir, address.sslcert, address.sslkey
+        files = ", ".join(filter(None, names))
+        raise ConfigurationError(f"cannot read the certificates for the database ({files}): {error}") from error
+
+
+def _tls_context(address: Address) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = address.sslmode == "verify-full"
     if address.sslrootcert not in ("", "system"):
@@ -60,8 +93,6 @@ def tls_context(address: Address) -> ssl.SSLContext:
         context.check_hostname = True  # public CAs sign for anybody
         context.load_default_certs()
         add_missing_roots(context)
-        if not address.sslrootcert and os.path.isfile(roots := os.path.expanduser(_USUAL_ROOTS)):
-            context.load_verify_locations(roots)
     else:
         context.verify_mode = ssl.CERT_NONE
     if address.sslcrl or address.sslcrldir:
@@ -69,7 +100,7 @@ def tls_context(address: Address) -> ssl.SSLContext:
         context.load_verify_locations(file, folder)
         context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
     if address.sslcert and address.sslcertmode != "disable":
-        key = path_of(address.sslkey or address.sslcert)
+        key = path_of(address.sslkey or _key_file(address.sslcert))
         context.load_cert_chain(path_of(address.sslcert), key, raw(address.sslpassword))  # never ask at the terminal
     if address.ssl_min_protocol_version == "TLSv1.3":  # Python allows nothing before 1.2
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -78,6 +109,13 @@ def tls_context(address: Address) -> ssl.SSLContext:
     if address.sslnegotiation == "direct":
         context.set_alpn_protocols(["postgresql"])
     return context
+
+
+def _key_file(certificate: str) -> str:
+    """Return the file with the key of a client certificate: the certificate's own file, or else libpq's default."""
+    if b"PRIVATE KEY-----" in path_of(certificate).read_bytes():
+        return certificate
+    return _default_file("postgresql.key") or certificate
 
 
 def _read(name: str) -> bytes:

@@ -13,7 +13,7 @@ import logging
 import secrets
 import socket
 import ssl
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -86,10 +86,12 @@ class Backend(NamedTuple):
     seen: str
 
 
-def start_tls(sock: socket.socket, context: ssl.SSLContext, host: str, *, is_direct: bool) -> ssl.SSLSocket | None:
+def start_tls(
+    sock: socket.socket, context: Callable[[], ssl.SSLContext], host: str, *, is_direct: bool
+) -> ssl.SSLSocket | None:
     """Negotiate TLS with a PostgreSQL server, and return the wrapped socket, or None if the server has no TLS.
 
-    Raises OSError or Refused.
+    `context` is called only if the server has TLS. Raises its errors, OSError or Refused.
     """
     if not is_direct:
         sock.sendall(_TLS_REQUEST)
@@ -100,7 +102,7 @@ def start_tls(sock: socket.socket, context: ssl.SSLContext, host: str, *, is_dir
             raise ConnectionError("it does not take connections now")
         if answer != b"S":
             raise Refused("this is not the port of a PostgreSQL server")
-    return context.wrap_socket(sock, server_hostname=host)
+    return context().wrap_socket(sock, server_hostname=host)
 
 
 def server_error(error: Exception) -> tuple[str, str] | None:
