@@ -22,10 +22,11 @@ from orbit_lite._admin.status.activity import ActivityService, NodeActivity
 from orbit_lite._admin.status.chronicle import Standing, short_name, state_of
 from orbit_lite._admin.status.overview import ClusterState, WatchedMember
 from orbit_lite._admin.status.polling import ClusterWatch
+from orbit_lite._admin.status.readiness import Verdict, cause_of
 from orbit_lite._admin.status.recent import Recent
 from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite._part import Part
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import AuthenticationError, OrbitError
 from orbit_lite.rpc import Endpoint
 from orbit_lite.rpc.server._binding import is_wildcard, listen, listen_near
 from orbit_lite.telemetry.recorder import Recorder
@@ -73,7 +74,7 @@ class Visibility:
         self._recorder = recorder
         self._stalls = stalls
         self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
-        self.look, self.readiness, self.samples = self._watch.look, node.readiness, node.samples
+        self.look, self.samples = self._watch.look, node.samples
         self.warnings = node._warnings
         self._port_number = 0
         self._server: AdminPort | None = None
@@ -129,6 +130,13 @@ class Visibility:
             "cluster": self._node.config.cluster_id,
         }
 
+    def readiness(self) -> Verdict:
+        """Return whether the node is ready and live. A node with certificates does not tell anybody the details."""
+        verdict = self._node.readiness()
+        if self._node.protection.guard is None:
+            return verdict
+        return replace(verdict, problems=tuple(map(cause_of, verdict.problems)))
+
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         """Check an operator's token, carry out the request, and describe the outcome. Raises OrbitError."""
         operator = self._node.protection._operator(token)
@@ -151,12 +159,21 @@ class Visibility:
         operator = self._node.protection._operator(token)
         return json.dumps(await self._browsing.serve(operator, request))
 
-    async def watch(self) -> AsyncIterator[bytes]:
-        """Yield each new state of the cluster as JSON, until the node stops."""
+    async def watch(self, token: str) -> AsyncIterator[bytes]:
+        """Yield each new state of the cluster as JSON, until the node stops.
+
+        If the node has certificates, the states have keys and texts of errors only while `token` is an operator's.
+        """
+        protection = self._node.protection
         number = 0
         while True:
+            if token and protection.guard is not None:
+                try:
+                    protection.operator(token)
+                except AuthenticationError:
+                    token = ""
             try:
-                number, state = await self.look(number)
+                number, state = await self.look(number, is_redacted=protection.guard is not None and not token)
             except OrbitError:
                 return  # the node stops
             yield state.encode()

@@ -2,7 +2,8 @@
 
 Only POST /actions and /actors change anything, or show states. They need an operator's token, and a caller on loopback,
 since the port has no TLS. POST /runs also needs a caller on loopback, and a token if the node has certificates. It
-shows inputs, results and tracebacks only to a caller with a token.
+shows inputs, results and tracebacks only to a caller with a token. On a node with certificates, /events shows keys
+and the texts of errors only to a caller on loopback with a token.
 """
 
 from __future__ import annotations
@@ -85,8 +86,8 @@ class Subject(Protocol):
         """Carry out an operator's request, and describe the outcome. Raises AuthenticationError, OrbitError."""
         ...
 
-    def watch(self) -> AsyncIterator[bytes]:
-        """Keep yielding the current state of the cluster as JSON until the node stops."""
+    def watch(self, token: str) -> AsyncIterator[bytes]:
+        """Keep yielding the state of the cluster as JSON, as far as `token` may see it, until the node stops."""
         ...
 
 
@@ -119,7 +120,7 @@ class Application:
         elif scope["path"] in _FOR_OPERATORS:
             await _send(send, await self._act(scope, headers, receive))
         elif scope["path"] == "/events":
-            await self._stream(scope["method"], receive, send)
+            await self._stream(scope["method"], _token(headers) if _is_local(scope) else "", receive, send)
         else:
             await _send(send, self._get(scope["path"], headers, is_verbose=b"verbose" in scope["query_string"]))
 
@@ -154,9 +155,9 @@ class Application:
         return _health(health.problems, "ready", subject.warnings(), is_verbose=is_verbose)
 
     async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str], receive: Receive) -> _Answer:
-        if not scope.get("client") or not ip_address(scope["client"][0]).is_loopback:
+        if not _is_local(scope):
             return _Answer(403, b"This port has no TLS, so it serves operators only on localhost. Use an SSH tunnel.\n")
-        token = headers.get("authorization", "").removeprefix("Bearer ")
+        token = _token(headers)
         request = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         try:
             if scope["path"] == "/runs":
@@ -175,7 +176,7 @@ class Application:
 
     # ------------------------------------------------------------ the stream
 
-    async def _stream(self, method: str, receive: Receive, send: Send) -> None:
+    async def _stream(self, method: str, token: str, receive: Receive, send: Send) -> None:
         """Send the state of the cluster as server-sent events, until the client leaves or the node stops."""
         if not self._places:
             busy = _Answer(503, b"Too many pages watch this node.\n", headers={"retry-after": "10"})
@@ -186,7 +187,8 @@ class Application:
         try:
             await _begin(send, 200, "text/event-stream", {})
             if method == "GET":
-                async with aclosing(self._subject.watch()) as states:  # type: ignore[type-var]  # an async generator
+                watching = self._subject.watch(token)
+                async with aclosing(watching) as states:  # type: ignore[type-var]  # an async generator
                     async for state in states:
                         if gone.done():
                             break
@@ -195,6 +197,15 @@ class Application:
         finally:
             self._places += 1
             gone.cancel()
+
+
+def _is_local(scope: Mapping[str, Any]) -> bool:
+    client = scope.get("client")
+    return ip_address(client[0]).is_loopback if client else False
+
+
+def _token(headers: Mapping[str, str]) -> str:
+    return headers.get("authorization", "").removeprefix("Bearer ")
 
 
 def _health(problems: Sequence[str], word: str, warnings: Sequence[str], *, is_verbose: bool) -> _Answer:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from orbit_lite._admin.status.activity import NodeActivity
 from orbit_lite._admin.status.chronicle import LONGEST_NAME, Event, short_name, state_of
 from orbit_lite._admin.status.diagnosis import Stall
 from orbit_lite._admin.status.purposes import is_schedule, is_waiting_work, next_time_of, purpose_of
+from orbit_lite._admin.status.readiness import cause_of
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import Json, NodeId, NodeInfo, NodeView, RecordedCall, TransactionView
 from orbit_lite.model.shards import read_ports
@@ -29,6 +30,8 @@ _MAX_SCHEDULES = 20
 _MOST_ERRORS = 5
 _MOST_EVENTS = 50
 _LONGEST_PROBLEM = 300
+#: Stands for a key, an id or an error's text in a redacted overview.
+_HIDDEN = "…"
 
 
 @dataclass(slots=True)
@@ -86,8 +89,12 @@ class ClusterState:
     stalls: Sequence[Stall] = ()
 
 
-def overview(state: ClusterState) -> dict[str, Json]:
-    """Return the cluster's state as JSON for the admin page and `top`. Durations are milliseconds, times Unix time."""
+def overview(state: ClusterState, *, is_redacted: bool = False) -> dict[str, Json]:
+    """Return the cluster's state as JSON for the admin page and `top`. Durations are milliseconds, times Unix time.
+
+    Args:
+        is_redacted: leave out actors' keys, transactions' ids and the texts of errors, which may be users' data.
+    """
     last = int(state.now) - 1  # by now, all nodes have counted it
     span = range(last - KEPT_SECONDS + 1, last + 1)
     members = sorted(state.members, key=lambda member: short_name(member.view.node.id))  # the same on all pages
@@ -95,36 +102,40 @@ def overview(state: ClusterState) -> dict[str, Json]:
     waiting = [(actor, call) for actor, call in state.recorded if is_waiting_work(call)]
     calls = [(actor, recorded) for actor, recorded in waiting if not is_schedule(recorded.call)]
     schedules = sorted(state.schedules, key=lambda schedule: next_time_of(schedule[1]) or 0)
+    shown = (*calls[:_MOST_ROWS], *schedules[:_MAX_SCHEDULES])
     return {
+        "is_redacted": is_redacted,
         "cluster": quote(state.cluster_id, LONGEST_NAME),
         "at": round(state.now, 3),
         "leader": None if state.leader is None else short_name(state.leader),
         "term": state.term,
         "has_consensus": state.voters is not None,
-        "nodes": [_node(member, state, span) for member in members],
+        "nodes": [_node(member, state, span, is_redacted) for member in members],
         "load": _load([member.seconds for member in state.members], span),
         "types": _types(state.members),
         "methods": _methods(answers),
-        "transactions": [_transaction(view) for view in state.transactions[:_MOST_ROWS]],
+        "transactions": [_transaction(view, is_redacted) for view in state.transactions[:_MOST_ROWS]],
         "transactions_in_doubt": len(state.transactions),
-        "recorded": [_recorded(actor, call) for actor, call in (*calls[:_MOST_ROWS], *schedules[:_MAX_SCHEDULES])],
+        "recorded": [_recorded(actor, call, is_redacted) for actor, call in shown],
         "recorded_count": state.recorded_count,
         # The store counts the deletions of ended runs like other calls, so this is known only if all were read.
         "waiting_count": len(waiting) if len(state.recorded) >= state.recorded_count else None,
         "parked_count": state.parked_count,
         "paused_runs": state.paused_runs,
         "failed_runs": state.failed_runs,
-        "queues": [*state.queues],
-        "events": _events(state),
+        "queues": [_queue(queue, is_redacted) for queue in state.queues],
+        "events": _events(state, is_redacted),
     }
 
 
-def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
+def _node(member: WatchedMember, state: ClusterState, span: range, is_redacted: bool) -> Json:
     view, activity = member.view, member.activity
     condition = "down" if member.is_silent else state_of(view)
     problems = () if activity is None or member.is_silent else activity.problems
+    if is_redacted:
+        problems = tuple(map(cause_of, problems))
     if stalls := [one for one in state.stalls if not one.has_ended and one.node_id == str(view.node.id)]:
-        condition, problems = "up", (_told(stalls[-1]),)  # the node is alive, although it does not answer
+        condition, problems = "up", (_told(stalls[-1], is_redacted),)  # the node is alive, although it does not answer
     if condition == "up" and problems:
         condition = "not ready"
     is_voter = state.voters is not None and view.node.id in state.voters
@@ -155,14 +166,21 @@ def _shards(node: NodeInfo) -> int:
         return 1  # callers treat it so, and log why
 
 
-def _told(stall: Stall) -> str:
+def _told(stall: Stall, is_redacted: bool) -> str:
+    if is_redacted:
+        return replace(stall, actor=_HIDDEN).summary
     return f"{stall.summary}: {stall.stack}"
 
 
-def _events(state: ClusterState) -> list[Json]:
+def _events(state: ClusterState, is_redacted: bool) -> list[Json]:
     """Return what happened in the cluster, and the errors of all nodes, the latest first."""
     found = [*state.events, *(event for member in state.members for event in member.errors)]
-    found += [Event(stall.at, _told(stall), "bad") for stall in state.stalls]
+    if is_redacted:
+        found = [replace(event, text=cause_of(event.text)) for event in state.events]
+        for member in state.members:
+            text = f"{short_name(member.view.node.id)} has logged an error"
+            found += [replace(event, text=text) for event in member.errors]
+    found += [Event(stall.at, _told(stall, is_redacted), "bad") for stall in state.stalls]
     found.sort(key=lambda event: event.at, reverse=True)
     return [
         {"at": round(event.at, 3), "text": quote(event.text, _LONGEST_PROBLEM), "mood": event.mood}
@@ -241,7 +259,15 @@ def _plain_name(method: str) -> str:
     return f"{name.removesuffix('.')} ({operation})" if operation else name
 
 
-def _transaction(view: TransactionView) -> Json:
+def _queue(queue: Json, is_redacted: bool) -> Json:
+    if is_redacted and isinstance(queue, dict) and queue.get("problem"):
+        return queue | {"problem": _HIDDEN}
+    return queue
+
+
+def _transaction(view: TransactionView, is_redacted: bool) -> Json:
+    if is_redacted:
+        return {"id": _HIDDEN, "since": view.since / 1000, "coordinator": _HIDDEN, "actors": []}
     return {
         "id": quote(view.id, LONGEST_NAME),
         "since": view.since / 1000,
@@ -250,16 +276,22 @@ def _transaction(view: TransactionView) -> Json:
     }
 
 
-def _recorded(actor: str, recorded: RecordedCall) -> Json:
+def _recorded(actor: str, recorded: RecordedCall, is_redacted: bool) -> Json:
     call = recorded.call
     next_time = next_time_of(recorded)
+    target = str(call.target)
+    problem = recorded.problem
+    if is_redacted:
+        actor = f"{actor.partition(':')[0]}:{_HIDDEN}"
+        target = f"{call.target.addressable_type}:{_HIDDEN}"
+        problem = problem and _HIDDEN
     return {
         "actor": quote(actor, LONGEST_NAME),
-        "target": quote(str(call.target), LONGEST_NAME),
+        "target": quote(target, LONGEST_NAME),
         "method": quote(call.method, LONGEST_NAME),
         "purpose": purpose_of(call),
         "at": None if next_time is None else next_time / 1000,
         "every": quote(call.every, LONGEST_NAME),
         "attempts": recorded.attempts,
-        "problem": quote(recorded.problem, _LONGEST_PROBLEM),
+        "problem": quote(problem, _LONGEST_PROBLEM),
     }

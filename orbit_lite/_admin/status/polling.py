@@ -54,6 +54,7 @@ class ClusterWatch:
         self._number = 0
         self._looked = 0.0  # by the monotonic clock
         self._latest = ""
+        self._latest_redacted = ""
         self._seen = asyncio.Event()
         self._is_awaited = False
         self._is_closed = False
@@ -66,10 +67,10 @@ class ClusterWatch:
             return frozenset()
         return frozenset(node_id for node_id, member in self._members.items() if member.is_silent)
 
-    async def look(self, after: int = 0) -> tuple[int, str]:
+    async def look(self, after: int = 0, *, is_redacted: bool = False) -> tuple[int, str]:
         """Return a JSON snapshot of the cluster and its sequence number. Wait for one newer than `after`.
 
-        Raises ClusterError when the node stops.
+        With `is_redacted`, it has no keys and no texts of errors. Raises ClusterError when the node stops.
         """
         while True:
             if self._is_closed:
@@ -81,7 +82,7 @@ class ClusterWatch:
                 self._latest = ""
                 self._task = create_task(self._look_on(), name="watch cluster")
             if self._latest and self._number > after:
-                return self._number, self._latest
+                return self._number, self._latest_redacted if is_redacted else self._latest
             self._is_awaited = True
             await self._seen.wait()
 
@@ -112,7 +113,9 @@ class ClusterWatch:
         members, interval = list(self._members.values()), math.ceil(len(views) / _RATE) or 1
         began = time.time()  # not all answers cover a later second
         await asyncio.gather(*(self._ask(member, min(_PATIENCE * interval, _LONGEST)) for member in members))
-        self._latest = json.dumps(overview(await self._state(began, members)), separators=(",", ":"))
+        state = await self._state(began, members)
+        self._latest = json.dumps(overview(state), separators=(",", ":"))
+        self._latest_redacted = json.dumps(overview(state, is_redacted=True), separators=(",", ":"))
         self._looked = time.monotonic()
         return interval
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["NEEDS_RESTART", "ConsensusFacts", "Facts", "Verdict", "judge"]
+__all__ = ["NEEDS_RESTART", "ConsensusFacts", "Facts", "Verdict", "cause_of", "judge"]
 
 NEEDS_RESTART = "the node is embedded in a program, and cannot restart itself"
 
@@ -72,7 +72,7 @@ class Verdict:
     """Whether a node is ready and live.
 
     Attributes:
-        problems: why the node is not ready, one sentence each, the cause first.
+        problems: why the node is not ready, one sentence each, the cause first. Details follow a colon.
         is_live: the node needs no restart.
     """
 
@@ -82,6 +82,11 @@ class Verdict:
     @property
     def is_ready(self) -> bool:
         return not self.problems
+
+
+def cause_of(problem: str) -> str:
+    """Return a problem without the details after its colon, which may quote an error."""
+    return problem.partition(": ")[0]
 
 
 def judge(facts: Facts) -> Verdict:

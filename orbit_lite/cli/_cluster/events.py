@@ -12,7 +12,7 @@ import click
 
 from orbit_lite._text import decode
 from orbit_lite.cli._asking import ask, asks_node
-from orbit_lite.cli._paths import UserPath, is_stdout, opened
+from orbit_lite.cli._paths import UserPath, is_stdout, opened, writing
 from orbit_lite.cli._telling import print_result, tell_cut
 from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import print_json, print_table
@@ -31,17 +31,16 @@ __all__ = ["dump", "timeline"]
 def dump(*, out: Path | None, node: Remote, as_json: bool) -> None:
     """Write the recent events of a node as JSON Lines: elections, members, warnings and errors.
 
-    The node keeps the last 2,000 in memory. `timeline` merges the files of several nodes.
+    The node keeps the last 2,000 in memory. `timeline` merges the files of several nodes. Only its owner can read
+    the file, because errors may quote your data.
     """
     name, events = ask(node, lambda its: its.diagnosis.events())
     lines = "".join(json.dumps(_document(name, event), ensure_ascii=False) + "\n" for event in events)
     if out is None or is_stdout(out):
         print(lines, end="")
         return
-    try:
-        out.write_text(lines, encoding="utf-8")
-    except OSError as error:
-        raise IoError(f"{out}: {error.strerror or error}") from error
+    with writing(out) as file:
+        file.write(lines.encode())
     text = f"{out} has the last {len(events)} events of {name}"
     print_result({"file": str(out), "events": len(events)}, text, as_json=as_json)
 

@@ -45,7 +45,7 @@ class Node:
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         return f"{token} {request['do']}"
 
-    async def watch(self) -> AsyncIterator[bytes]:
+    async def watch(self, token: str) -> AsyncIterator[bytes]:
         yield b"1"
         yield b"2"
 

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from tests import needs
+
 Orbit = Callable[..., Any]
 
 
@@ -20,6 +22,15 @@ def test_dump_writes_one_event_a_line(orbit: Orbit, node: dict[str, Any], tmp_pa
     events = [json.loads(line) for line in (tmp_path / "events").read_text("utf-8").splitlines()]
     assert events[0].keys() == {"node", "at", "term", "index", "text"}
     assert orbit("dump", "-e", node["url"]).out.startswith('{"node": "(test:one)", ')
+
+
+@needs.posix_files
+def test_only_its_owner_can_read_a_dump_even_if_it_replaces_a_file(orbit, node, tmp_path):
+    file = tmp_path / "events"
+    file.touch()
+    file.chmod(0o644)
+    assert orbit("dump", "-e", node["url"], "--out", file).status == 0
+    assert file.stat().st_mode & 0o777 == 0o600
 
 
 def test_timeline_merges_files_by_term_and_entry(orbit: Orbit, tmp_path: Path) -> None:

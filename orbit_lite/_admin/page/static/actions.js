@@ -30,6 +30,14 @@ function offerSignIn() {
   $("sign-in").hidden = !isSecureContext;
 }
 
+/* Forgets a token that the node no longer accepts. */
+function signOut() {
+  token = "";
+  $("actions").hidden = true;
+  offerSignIn();
+  say("outcome", "The node no longer accepts your token. Sign in again.");
+}
+
 function showActions(state) {
   const voters = state.nodes.filter(node => node.role === "voter" && node.state === "up");
   const actions = voters.map(node => [`Make ${node.name} the leader`, { do: "lead", node: node.name }]);
@@ -52,6 +60,7 @@ $("sign-in").addEventListener("submit", async event => {
     token = "";
     return;
   }
+  connect();
   beginBrowsing();
   route();
 });

@@ -19,7 +19,7 @@ const charts = [
 
 let isPaused = false;
 let latestState = null;
-let source = null;
+let connection = null;
 let nextAttempt = null;
 
 function present() {
@@ -27,6 +27,7 @@ function present() {
   show(latestState);
   showActions(latestState);
   showCommands();
+  $("redacted").hidden = !latestState.is_redacted;
   charts.forEach(chart => chart.show(latestState));
   $("main").setAttribute("aria-busy", "false");
 }
@@ -39,23 +40,40 @@ function tell(isOn, text) {
 
 /* Connects while the page is visible. Browsers open six connections to a node for all tabs together: a further tab,
    or /metrics, would never load. */
-function connect() {
-  source?.close();
+async function connect() {
+  connection?.abort();
   clearTimeout(nextAttempt);
   if (document.hidden) return;
-  source = new EventSource("/events");
-  source.onmessage = event => {
-    latestState = JSON.parse(event.data);
+  const { signal } = connection = new AbortController();
+  const isSignedIn = token !== "";
+  for await (const state of statesOfCluster(signal)) {
+    if (signal.aborted) return;
+    if (isSignedIn && token && state.is_redacted) signOut();
+    latestState = state;
     tell(true, isPaused ? "paused" : "live");
     present();
-  };
-  source.onerror = () => {  // the browser itself would wait longer, and give up after some errors
-    source.close();
-    tell(false, "no answer");
-    say("headline", "");
-    lost(latestState);
-    nextAttempt = setTimeout(connect, 1000);
-  };
+  }
+  if (signal.aborted) return;
+  tell(false, "no answer");
+  say("headline", "");
+  lost(latestState);
+  nextAttempt = setTimeout(connect, 1000);
+}
+
+/* Yields the node's events until the connection ends. An EventSource could not send the token. */
+async function* statesOfCluster(signal) {
+  try {
+    const answer = await fetch("/events", { signal, headers: token ? { authorization: `Bearer ${token}` } : {} });
+    if (!answer.ok) return;
+    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (let part = await reader.read(); !part.done; part = await reader.read()) {
+      const events = (rest + part.value).split("\n\n");
+      rest = events.pop();
+      for (const event of events) yield JSON.parse(event.slice("data: ".length));
+    }
+  } catch {  // the node is gone, or the page has closed the connection
+  }
 }
 
 function pause() {
