@@ -16,6 +16,8 @@ COPY --from=build /opt/orbit /opt/orbit
 ENV PATH=/opt/orbit/bin:$PATH \
     ORBIT_BIND=0.0.0.0 \
     ORBIT_DATA_DIR=/var/lib/orbit/node
+# The node's data must outlive its container.
+VOLUME /var/lib/orbit
 USER 10001
 # Put your modules of actors here.
 WORKDIR /actors

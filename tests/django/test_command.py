@@ -29,7 +29,9 @@ def write(file, text):
 @pytest.fixture
 def only_jobs(monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
-    write("settings.py", 'INSTALLED_APPS = ["django.contrib.contenttypes", "orbit_lite.django", "core"]\n')
+    write(
+        "settings.py", 'DEBUG = True\nINSTALLED_APPS = ["django.contrib.contenttypes", "orbit_lite.django", "core"]\n'
+    )
     Path("core").mkdir()
     for name, text in {"__init__": "", "models": "", "tasks": JOBS}.items():
         write(f"core/{name}.py", text)
@@ -68,7 +70,7 @@ def test_reload_waits_after_a_typo_in_any_file(only_jobs, serve):
 def test_a_line_is_logged_once_and_the_query_log_does_not_grow(serve, monkeypatch, debug):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
     write("settings.py", f"from store.settings import *\nDEBUG = {debug}\n")
-    serve()
+    serve("--data-dir", "tasks.orbit")
     ids = in_project("from store.tasks import *; print(*(count_queries.enqueue().id for _ in range(20)))").split()
     assert set(outcomes(*ids)) == {f"count_queries [] {int(debug)}"}
     outcomes(in_project("from store.tasks import warn; print(warn.enqueue().id)").strip())

@@ -16,6 +16,7 @@ from pathlib import Path
 from store.settings import *
 BASE_DIR = Path(__file__).resolve().parent
 DATABASES["default"]["NAME"] = %r
+DEBUG = %r
 """
 ENQUEUE = "from store.tasks import add; print(add.enqueue(2).id)"
 
@@ -25,10 +26,10 @@ def deploy(tmp_path, monkeypatch):
     """Return a function that goes to the folder of a release, and returns the node's default folder there."""
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
 
-    def go_to(release, database="shop"):
+    def go_to(release, database="shop", *, debug=True):
         (tmp_path / release).mkdir(exist_ok=True)
         monkeypatch.chdir(tmp_path / release)
-        Path("settings.py").write_text(SETTINGS % str(tmp_path / f"{database}.sqlite3"), encoding="utf-8")
+        Path("settings.py").write_text(SETTINGS % (str(tmp_path / f"{database}.sqlite3"), debug), encoding="utf-8")
         return Path("tasks.orbit").resolve()
 
     return go_to
@@ -126,4 +127,20 @@ def test_an_old_folder_beside_a_database_in_use_loses_no_run_of_the_database(dep
     assert "start without this data folder, and rename the folder" in advice
     folder.rename("old")
     serve(*options)
+    assert outcomes(result_id) == ["add [2] [3]"]
+
+
+def test_without_debug_a_node_needs_a_place_and_is_told_where_its_runs_are(deploy, serve, port):
+    folder = deploy("1", debug=False)
+    assert "give --state URL, or --data-dir DIR" in refusal(port)
+    assert not folder.exists()
+
+    node = serve("--dev-mode")
+    result_id = in_project(ENQUEUE).strip()
+    stop(node)
+    assert f"give --data-dir {folder}, where they are so far" in refusal(port)
+
+    deploy("2", debug=False)
+    assert f"keeps its state in {folder}," in refusal(port)
+    serve("--data-dir", folder)
     assert outcomes(result_id) == ["add [2] [3]"]

@@ -61,11 +61,14 @@ _CALL_TESTS = "[test() for name, test in list(globals().items()) if name.startsw
 
 
 class Program:
-    """A program that goes on while the reader does other things. typed: on a terminal, where the reader can type."""
+    """A program that goes on while the reader does other things. typed: on a terminal, where the reader can type.
 
-    def __init__(self, command: str, *, typed: bool = False) -> None:
+    watched: only its stdout is a terminal.
+    """
+
+    def __init__(self, command: str, *, typed: bool = False, watched: bool = False) -> None:
         self.output = ""
-        self._end, write = os.openpty() if typed else os.pipe()
+        self._end, write = os.openpty() if typed or watched else os.pipe()
         with Path("errors.log").open("ab") as errors:
             self.process = subprocess.Popen(
                 ["sh", "-c", f"exec env {command}"],
@@ -293,7 +296,7 @@ class Reader:
         if real.startswith("uvicorn "):
             real += " 2>&1"
             shown = shown or "…Uvicorn running on"
-        program = self._running[command] = Program(real)
+        program = self._running[command] = Program(real, watched="--new-cluster" in real)  # it prints an invitation
         has_come = program.read_until("." if shown is None else pattern(shown.removesuffix("^C")))
         assert has_come, f"{place}\n{program.output}\n{Path('errors.log').read_text(encoding='utf-8')}"
         if url := re.search(r" serves at (\S+)", program.output):

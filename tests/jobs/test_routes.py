@@ -66,7 +66,7 @@ def port(tmp_path, monkeypatch, reserve_port):
 
 @contextmanager
 def serving(port, options):
-    command = [sys.executable, *f"-m orbit_lite serve --no-config --json -p {port} {options}".split()]
+    command = [sys.executable, *f"-m orbit_lite serve --no-config --json --data-dir data -p {port} {options}".split()]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:
             yield json.loads(process.stdout.readline())

@@ -215,6 +215,7 @@ def test_the_threads_that_a_job_has_started_do_not_keep_the_process(job, tmp_pat
     (tmp_path / "tasks.py").write_text(STUBBORN + job, encoding="utf-8")
     monkeypatch.setenv("ORBIT_DRAIN_TIMEOUT", "1s")
     command = [sys.executable, "-m", "orbit_lite", "serve", "--no-config", "-p0", "--http-port=off", "--actors=tasks"]
+    command.append("--data-dir=data")
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as node:
         try:
             assert "begun\n" in node.stdout

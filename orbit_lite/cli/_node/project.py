@@ -19,11 +19,13 @@ class Project:
     Attributes:
         identity: a text that is the same in each release of the project, and differs between projects.
         folder: the data folder to use if the node's settings name no other place for the state.
+        is_in_development: whether `folder` may be used unasked. A deploy may replace it, with the project's code.
         complete: takes the user's settings, and returns them with the project's additions, such as its actors.
         reloader: restarts the process for `--reload`.
     """
 
     identity: str
     folder: Path
+    is_in_development: bool
     complete: Callable[[LoadedConfig], NodeConfig]
     reloader: Reloader

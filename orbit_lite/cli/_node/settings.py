@@ -80,14 +80,20 @@ _OPTIONS = (
         "--data-dir",
         metavar="DIR",
         help="Folder for the node's state. Default: with --new-cluster or --join, a folder named after the node or its "
-        "port. Otherwise none: without --state, actors are kept only in memory.",
+        "port. Otherwise durable actors need this option, --state or --dev-mode.",
     ),
     click.option("--state", metavar="URL", help="Keep the state of actors in a database: postgresql://USER@HOST/NAME."),
     click.option("-l", "--log-level", metavar="LEVEL", help="debug, info, warning, error or critical."),
     click.option(
         "--log-format", type=click.Choice(["auto", "text", "json"]), help="auto: text on a terminal, else JSON."
     ),
-    click.option("-d", "--dev-mode", is_flag=True, default=None, help="For development: log level debug."),
+    click.option(
+        "-d",
+        "--dev-mode",
+        is_flag=True,
+        default=None,
+        help="For development: log level debug, and durable actors may be kept only in memory.",
+    ),
 )
 
 

@@ -104,7 +104,8 @@ class NodeConfig(Config):
     data_dir: Path | None = setting(None, PATH, key="server.data_dir")
     """The folder in which the node saves its state. A node with this folder and without other nodes is a Raft cluster
     of one. If it is not set, a node that founds or joins a cluster makes a folder in the current directory, named after
-    the node or its port. Any other node keeps its state only in memory, unless it has a database as `state`."""
+    the node or its port. Any other node keeps its state only in memory, unless it has a database as `state`.
+    `orbit-lite serve` refuses that for durable actors, except in `dev_mode`."""
 
     shards: int | str = setting(1, SHARDS, key="server.shards")
     """Event loops that run this node's actors; "auto" = one for each core that the process may use."""
@@ -118,7 +119,8 @@ class NodeConfig(Config):
     3.14)."""
 
     dev_mode: bool = flag(False, key="server.dev_mode")
-    """For development: the log level is debug unless you set it."""
+    """For development: the log level is debug unless you set it, and `orbit-lite serve` may keep durable actors only
+    in memory."""
 
     port: int = whole(50051, 0, 65535, key="protocols.grpc.port", variable="ORBIT_GRPC_PORT", fallbacks=("PORT",))
     """Port to listen on; 0 = any free one."""

@@ -54,6 +54,7 @@ class Project(Side):
         else:
             names = {"application": "orbit_lite.django", "backend": "OutboxBackend"}
             worker = f"orbit_serve --no-config --bind {HOST} --grpc-port {self.free_port()} --http-port off"
+            worker += " --data-dir tasks.orbit"
         settings = _SETTINGS.format(host=HOST, port=self.stack.enter_context(LocalPostgres()).port, **names)
         (self._folder / "project_settings.py").write_text(settings, encoding="utf-8")
         (self._folder / "project_tasks.py").write_text(_TASKS, encoding="utf-8")

@@ -49,9 +49,10 @@ class Machines:
         assert first is not None, process.communicate()[1]
         self.running[name], self.urls[name] = process, first[1]
 
-    def printed(self, name: str) -> list[str]:
-        """Return the options of the command that a founder prints for other machines."""
-        line = next(line for line in self.running[name].stdout if "orbit-lite serve" in line)
+    def printed(self, orbit: Any, name: str) -> list[str]:
+        """Return the options of the command that `invite` prints for other machines."""
+        assert any("`orbit-lite invite`" in line for line in self.running[name].stdout)
+        line = orbit("invite", "-e", self.urls[name]).out.splitlines()[-1]
         return shlex.split(line.replace("--bind ADDRESS", ""))[2:]
 
 
@@ -64,7 +65,7 @@ def test_a_cluster_on_several_machines_lets_in_only_whom_it_invites(
     orbit: Any, machines: Machines, start: Callable[..., Any], tmp_path: Path
 ) -> None:
     machines.serve("node-1", "127.0.0.2", "--new-cluster", "--cluster-id", "shop")
-    command = machines.printed("node-1")
+    command = machines.printed(orbit, "node-1")
     machines.serve("node-2", "127.0.0.3", *command)
     machines.serve("node-3", "127.0.0.4", *command)
     urls = machines.urls
@@ -105,7 +106,7 @@ def test_a_cluster_on_several_machines_lets_in_only_whom_it_invites(
 def test_the_authority_is_replaced_while_both_count(orbit: Any, machines: Machines, tmp_path: Path) -> None:
     machines.serve("node-1", "127.0.0.2", "--new-cluster")
     url = machines.urls["node-1"]
-    machines.printed("node-1")
+    machines.printed(orbit, "node-1")
     client = tmp_path / "web.pem"
     assert orbit("cert", "export", client, "-e", url).err == ""
     old = ClusterFile.read(client)

@@ -88,7 +88,9 @@ def test_two_commands_make_a_cluster(machines: list[Machine]) -> None:
     first, second, third = machines
     running = [first.start("serve", "--new-cluster", "--node-id", "node-1", "--bind", "10.0.0.1")]
     try:
-        place = said(running[0], r"ORB1-\S+@10\.0\.0\.1:50051")
+        said(running[0], "`orbit-lite invite`")
+        running.append(first.start("invite"))
+        place = said(running[-1], r"ORB1-\S+@10\.0\.0\.1:50051")
         for number, machine in ((2, second), (3, third)):
             running.append(
                 machine.start("serve", "--join", place, "--node-id", f"node-{number}", "--bind", machine.address)

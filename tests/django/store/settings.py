@@ -1,5 +1,6 @@
 from store.interface import PACKAGE
 
+DEBUG = True
 SECRET_KEY = "test"
 INSTALLED_APPS = ["orbit_lite.django", "store"]
 # A file, because Django never closes a connection to a database in memory.
