@@ -8,15 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite.cli.options import (
-    actor_of,
-    connected,
-    endpoint_option,
-    json_option,
-    key_kind_option,
-    run,
-    timeout_option,
-)
+from orbit_lite.cli._keys import actor_of, key_kind_option
+from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.errors import quote
 
 if TYPE_CHECKING:
@@ -76,14 +69,17 @@ def unknown_types(node: Remote, types: Collection[str]) -> list[str]:
 def names_actor(*further: str) -> Callable[[Callable[..., _T]], Callable[..., _T]]:
     """Return a decorator that adds TYPE, KEY and --key-kind to a command, and passes them as its argument `actor`.
 
+    Put it above `asks_node`, whose options it reads.
+
     Args:
         further: the names of further positional arguments, which follow KEY.
     """
 
     def decorate(verb: Callable[..., _T]) -> Callable[..., _T]:
         @wraps(verb)
-        def with_actor(*, actor_type: str, key: str, key_kind: str, **options: Any) -> _T:
-            return verb(actor=actor_of(actor_type, key, key_kind), **options)
+        def with_actor(*, actor_type: str, key: str, key_kind: str | None, **options: Any) -> _T:
+            node = remote(options["endpoint"], options["timeout"])
+            return verb(actor=actor_of(actor_type, key, key_kind, node), **options)
 
         for name in reversed(("key", *further)):
             click.argument(name)(with_actor)

@@ -13,7 +13,6 @@ from orbit_lite.cli.places import DEFAULT_ENDPOINT, endpoint_option, place_of
 from orbit_lite.errors import quote
 
 if TYPE_CHECKING:
-    from orbit_lite.model import AddressableReference
     from orbit_lite.rpc import Channel
 
 __all__ = [
@@ -21,12 +20,10 @@ __all__ = [
     "DEFAULT_TIMEOUT",
     "Duration",
     "WholeNumber",
-    "actor_of",
     "connected",
     "ended_by_sigterm",
     "endpoint_option",
     "json_option",
-    "key_kind_option",
     "run",
     "timeout_option",
 ]
@@ -41,9 +38,6 @@ else:
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _T = TypeVar("_T")
-
-#: The values of `KeyKind`, which is slow to import.
-_KINDS = ("string", "int32", "int64", "none")
 
 
 class Duration(_ParamType):
@@ -80,25 +74,6 @@ def timeout_option(function: _Function, *, default: float = DEFAULT_TIMEOUT) -> 
         metavar="DURATION",
         help="How long to wait for the answer, such as 250ms or 30s.",
     )(function)
-
-
-def key_kind_option(function: _Function) -> _Function:
-    """Decorate a command with the option --key-kind, which tells `actor_of` how to parse an actor's key."""
-    option = click.option(
-        "--key-kind", type=click.Choice(_KINDS), default="string", show_default=True, help="Type of KEY."
-    )
-    return option(function)
-
-
-def actor_of(actor_type: str, key: str, key_kind: str) -> AddressableReference:
-    """Build an actor reference from the command-line arguments TYPE and KEY. For a type without keys, KEY is "-"."""
-    from orbit_lite.model import AddressableReference, Key, KeyKind
-
-    if ":" in actor_type:
-        raise click.UsageError(f"{actor_type!r} is no type: write TYPE and KEY apart")
-    kind = KeyKind[key_kind.upper()]
-    parsed = Key.of(None) if kind is KeyKind.NONE and key == "-" else Key.parse(key, kind)
-    return AddressableReference(actor_type, parsed)
 
 
 class WholeNumber(click.IntRange):

@@ -169,7 +169,8 @@ class Guard:
         name = "a caller without identity" if caller is None else quote(caller.name)
         if method is None:
             raise self._forbidden("actor", name, f"{name} may not query {quote(actor)}: no rule says `find = true`")
-        raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
+        cause = ': no rule names that type or "*"' if self._rules._lacks(actor) else ""
+        raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}{cause}")
 
     def _client(self) -> tuple[str, str]:
         """Return the name of the client that is calling, and a string that summarizes its permissions.

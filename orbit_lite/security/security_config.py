@@ -86,9 +86,9 @@ class SecurityConfig(Config):
     """File with a line `NAME ROLE+ROLE TOKEN` for each client that presents a token instead of a certificate."""
 
     allow: tuple[Rule, ...] = setting((), RULES, variable=None)
-    """Rules for who may call which actors. Once a type has a rule, clients may call only what its rules allow, and may
-    query it only by a rule with `find = true`. In a rule, a list that is left out matches everything, and an empty list
-    matches nothing."""
+    """Rules for who may call which actors. Once there is a rule, clients may call only what the rules allow, and may
+    query only by a rule with `find = true`. The rules for the type "*" apply to all types that have none of their own.
+    In a rule, a list that is left out matches everything, and an empty list matches nothing."""
 
     def _check_together(self) -> None:
         if self.certificate is None and (self.key is not None or self.roots is not None):

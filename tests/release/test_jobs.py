@@ -46,7 +46,7 @@ async def test_jobs_go_on_from_their_folder_or_a_backup(files, source):
     folder = files / source
     if source != "jobs":
         folder = files / "restored"
-        await command("restore", str(files / source), f"--data-dir={folder}")
+        await command("restore", str(files / source), f"--data-dir={folder}", "--no-paused")
     async with OrbitNode(node_id="one", port=0, data_dir=folder, actors=[jobs, Household]) as node:
         await check_jobs(node)
 

@@ -193,7 +193,8 @@ async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_th
     folder = files / source
     if source != "shop":
         folder = files / "restored"
-        await command("restore", str(files / source), f"--passphrase-file={files}/passphrase", f"--data-dir={folder}")
+        options = f"--passphrase-file={files}/passphrase", f"--data-dir={folder}", "--no-paused"
+        await command("restore", str(files / source), *options)
     async with (
         shop_node(commit, data_dir=folder) as node,
         OrbitClient(node.url, cluster_file=files / "client.pem") as client,

@@ -36,14 +36,29 @@ def caller(name: str, *roles: Role) -> Identity:
     return Identity("bank", name, frozenset(roles))
 
 
-def test_a_type_without_rules_is_open_and_another_one_only_to_those_that_a_rule_names() -> None:
+def test_once_there_is_a_rule_a_caller_may_do_only_what_a_rule_allows() -> None:
     shop, audit, operator = caller("shop", Role.CLIENT), caller("audit", Role.CLIENT), caller("x", Role.OPERATOR)
     rules = Rules([
         Rule(actor="Account", methods=frozenset({"balance"}), roles=frozenset({Role.CLIENT})),
         Rule(actor="Account", names=frozenset({"shop"})),
     ])  # fmt: skip
-    assert rules.allow("Greeter", "greet", operator)
+    assert Rules([]).allow("Greeter", "greet", operator)
+    assert not rules.allow("Greeter", "greet", operator)
+    assert not rules._allow_query("Greeter", shop)
     assert rules.allow("Account", "balance", audit)
     assert rules.allow("Account", "debit", shop)
     assert not rules.allow("Account", "debit", audit)
     assert not rules.allow("Account", "balance", operator)
+
+
+def test_the_rules_for_a_star_apply_only_to_types_without_rules_of_their_own():
+    shop, audit = caller("shop", Role.CLIENT), caller("audit", Role.CLIENT)
+    rules = Rules([
+        Rule(actor="Vault", names=frozenset({"shop"})),
+        Rule(actor="*"),
+        Rule(actor="*", find=True, names=frozenset({"audit"})),
+    ])  # fmt: skip
+    assert [rules.allow(actor, "open", audit) for actor in ("Vault", "Greeter")] == [False, True]
+    assert [rules._allow_query(actor, audit) for actor in ("Vault", "Greeter")] == [False, True]
+    assert not rules._allow_query("Greeter", shop)
+    assert rules._subjects() == ["Vault"], "the doctor looks for no type of that name"

@@ -86,6 +86,7 @@ RULES = [
     {"actor": "Loan", "names": []},
     {"actor": "Loan", "roles": []},
     {"actor": "Loan", "methods": []},
+    {"actor": "*", "names": ["admin"]},
 ]
 
 
@@ -169,6 +170,7 @@ OTHERS = {
     "orbit.shared.HealthService": "Check Watch",
     "orbit.lite.Enrolment": "Introduce Enrol Renew",
     "orbit.lite.Shards": "Describe",
+    "orbit.lite.NodeAdmin": "GetKeyKind",
     "xds.service.orca.v3.OpenRcaService": "StreamCoreMetrics",
     "grpc.reflection.v1.ServerReflection": "ServerReflectionInfo",
     "grpc.reflection.v1alpha.ServerReflection": "ServerReflectionInfo",
@@ -301,6 +303,14 @@ async def test_only_callers_with_the_same_rights_share_the_ids_of_transactions(t
         assert await node.transact(disturbed, node, "6", id="6") == 6
         await denial(guest.outcome("6"))
         await denial(guest.transact(nothing, id="6"))
+
+
+async def test_a_type_without_a_rule_is_denied_and_so_are_the_outcomes_of_its_transactions(tmp_path):
+    async with founder(tmp_path, [{"actor": "loan"}]) as node, clients(node, "shop") as [shop]:
+        with pytest.raises(AuthenticationError, match=r'no rule names that type or "\*"'):
+            await shop.actor(Loan, "a").add(1)
+        assert await pay(node, "1") == 1
+        await denial(shop.outcome("1"))
 
 
 async def test_no_transaction_runs_twice_when_the_release_or_the_rules_change(tmp_path):

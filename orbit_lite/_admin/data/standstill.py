@@ -71,8 +71,9 @@ def _describe(actor: AddressableReference, saved: RecordedCall, now: int) -> str
 
 def _retry_command(actor: AddressableReference, name: str) -> str:
     kind = actor.key.kind
-    options = [] if kind is KeyKind.STRING else ["--key-kind", kind.name.lower()]
     key = "-" if kind is KeyKind.NONE else str(actor.key.value)
+    is_plain = kind is KeyKind.STRING and key != "-" and not key.removeprefix("-").isdigit()
+    options = [] if is_plain else ["--key-kind", kind.name.lower()]
     if key.startswith("-"):
         options.append("--")
     return shell_line(["orbit-lite", "actors", "retry", *options, actor.addressable_type, key, name])

@@ -550,7 +550,7 @@ def _rules(cluster: _Cluster) -> _Found:
     hosted = {name for _, found in cluster.examined for name in found.hosted}
     unlisted = {name for patient, found in cluster.examined for name in patient.types - {*found.hosted}}  # old releases
     for problem in unmatched({name for _, found in cluster.examined for name in found.ruled}, hosted, unlisted):
-        yield Verdict.BAD, problem, "correct the rule on all nodes: a type without rules is open to all clients"
+        yield Verdict.BAD, problem, "correct the rule on all nodes: it does not apply to the type that you meant"
 
 
 def _ms(seconds: float) -> str:

@@ -31,7 +31,7 @@ from orbit_lite._runtime.outcomes import gather
 from orbit_lite._store.prepared import committed_state
 from orbit_lite.actors import ActorView
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
-from orbit_lite.model import AddressableReference, NodeInfo, NodeStatus, Resolution, TransactionView
+from orbit_lite.model import AddressableReference, KeyKind, NodeInfo, NodeStatus, Resolution, TransactionView
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_name
 from orbit_lite.telemetry.logs import redact
@@ -83,6 +83,9 @@ class Administration:
         return ActorListing(tuple(views[: _limited(limit)]), system.count(addressable_type))
 
     # ------------------------------------------------------------ one actor
+
+    def key_kind(self, addressable_type: str) -> KeyKind | None:
+        return self._node.actors.registry._declared_kind(addressable_type)
 
     async def view(self, reference: AddressableReference) -> ActorView | None:
         return self._node.actors.view(reference) or next(

@@ -30,7 +30,7 @@ from orbit_lite.codec import encode
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.participation import MAX_ID
 from orbit_lite.converters.presence import fields, optional, required, text
-from orbit_lite.model import AddressableReference, TransactionView
+from orbit_lite.model import AddressableReference, KeyKind, TransactionView
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
 
@@ -70,6 +70,10 @@ class NodeAdministration(Protocol):
 
     async def actor(self, reference: AddressableReference) -> ActorReport:
         """Return what the cluster knows of an actor."""
+        ...
+
+    def key_kind(self, addressable_type: str) -> KeyKind | None:
+        """Return the only kind of key that a type allows. None if it allows any kind, or is not hosted here."""
         ...
 
     async def find(
@@ -167,6 +171,11 @@ class NodeAdminService(lite.NodeAdminBase):
         """Return what the cluster knows of an actor."""
         self._check_caller("see the state of actors")
         return ActorReportConverter.to_proto(await self._administration.actor(_reference(get_actor_request)))
+
+    async def get_key_kind(self, get_key_kind_request: lite.GetKeyKindRequest) -> lite.GetKeyKindResponse:
+        """Return the kind of key that an actor type declares."""
+        kind = self._administration.key_kind(get_key_kind_request.addressable_type)
+        return lite.GetKeyKindResponse("" if kind is None else kind.name.lower())
 
     async def find_actors(self, find_actors_request: lite.FindActorsRequest) -> lite.FindActorsResponse:
         """Return actors whose state the cluster keeps."""

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._asking import remote
+from orbit_lite.cli._keys import actor_of, key_kind_option
 from orbit_lite.cli._telling import warn
-from orbit_lite.cli.options import actor_of, endpoint_option, json_option, key_kind_option, run, timeout_option
+from orbit_lite.cli.options import endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.places import place_of
 from orbit_lite.errors import ConversionError, quote
@@ -66,7 +68,7 @@ def invoke(
     key: str,
     method: str,
     arguments: tuple[str, ...],
-    key_kind: str,
+    key_kind: str | None,
     as_text: bool,
     gives_many: bool,
     endpoint: str,
@@ -80,7 +82,7 @@ def invoke(
     """
     from orbit_lite._client.client import OrbitClient
 
-    actor = actor_of(actor_type, key, key_kind)
+    actor = actor_of(actor_type, key, key_kind, remote(endpoint, timeout))
     parsed: list[Json] = [text if as_text else argument(text) for text in arguments]
     for text, value in zip(arguments, parsed, strict=True):
         if not as_text and value == text and text[:1] in ("{", "[", '"'):

@@ -13,8 +13,9 @@ import click
 from orbit_lite._text import meant_by
 from orbit_lite.cli._asking import asks_node, hosted_types, names_actor, unknown_types
 from orbit_lite.cli._data.transactions import operator_name
+from orbit_lite.cli._keys import actor_of, key_kind_option
 from orbit_lite.cli._telling import Meter, actor_document, confirm, counted, tell_cut, warn
-from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option, run
+from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import json_text, print_json, print_table
 from orbit_lite.cli.problems import FAILED, Problem
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
@@ -182,7 +183,7 @@ def set_(
 @key_kind_option
 @asks_node
 def delete(
-    *, actor_type: str, key: str | None, is_all: bool, yes: bool, key_kind: str, node: Remote, as_json: bool
+    *, actor_type: str, key: str | None, is_all: bool, yes: bool, key_kind: str | None, node: Remote, as_json: bool
 ) -> int:
     """Delete the state, rows, scheduled calls and runs of the actor TYPE:KEY, or of --all actors of TYPE.
 
@@ -197,7 +198,7 @@ def delete(
     if key is None:
         what, request = f"all of {quote(actor_type)}", lite.DeleteActorsRequest(type=actor_type)
     else:
-        actor = actor_of(actor_type, key, key_kind)
+        actor = actor_of(actor_type, key, key_kind, node)
         what, request = quote(str(actor), 2000), lite.DeleteActorsRequest(actor=actor_to_text(actor))
     return _confirmed(request, "delete", what, node, yes=yes, as_json=as_json)
 

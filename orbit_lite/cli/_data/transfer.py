@@ -14,9 +14,10 @@ import click
 
 from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node, unknown_types
+from orbit_lite.cli._keys import actor_of, key_kind_option
 from orbit_lite.cli._paths import STANDARD, DataDir, UserPath, is_stdout, opened, warn_of_data_dir, writing
 from orbit_lite.cli._telling import Meter, counted, print_result, warn
-from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
+from orbit_lite.cli.options import WholeNumber, ended_by_sigterm, run
 from orbit_lite.cli.output import print_json, print_table, unescaped
 from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ConfigurationError, IoError, quote
@@ -48,7 +49,7 @@ def export(
     file: Path,
     types: tuple[str, ...],
     actors: tuple[str, ...],
-    key_kind: str,
+    key_kind: str | None,
     data_dir: Path | None,
     state: str | None,
     node: Remote,
@@ -65,7 +66,7 @@ def export(
 
     if data_dir is not None and state is not None:
         raise click.UsageError("give either --data-dir or --state")
-    names = chosen_actors(types, actors, key_kind)
+    names = chosen_actors(types, actors, key_kind, node if data_dir is None and state is None else None)
     count, unseen = 0, set(types)
     losses: list[str] = []
     output = nullcontext() if is_stdout(file) else writing(file)
@@ -127,13 +128,13 @@ def _tell_losses(losses: Sequence[str], count: int, file: Path | None, *, as_jso
     return Problem(message, hint="`orbit-lite actors import --partial` imports the intact ones").show(as_json=as_json)
 
 
-def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) -> list[str]:
+def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str | None, node: Remote | None) -> list[str]:
     """Validate the options --type and --actor, and return each --actor as a name in the store's text format."""
     from orbit_lite.model._actor_text import actor_to_text
 
     if any(":" in name or not name for name in types) or any(":" not in actor for actor in actors):
         raise click.UsageError("write --type TYPE, or --actor TYPE:KEY")
-    return [actor_to_text(actor_of(name, key, key_kind)) for name, key in (one.split(":", 1) for one in actors)]
+    return [actor_to_text(actor_of(name, key, key_kind, node)) for name, key in (one.split(":", 1) for one in actors)]
 
 
 def _print_lines(data: bytes) -> None:

@@ -13,9 +13,10 @@ from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration, moment, trim
 from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._data.invoke import WithDashes, argument, shown
+from orbit_lite.cli._keys import actor_of, actors_of, key_kind_option
 from orbit_lite.cli._paths import UserPath, text_in
 from orbit_lite.cli._telling import confirm, counted, print_result
-from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option
+from orbit_lite.cli.options import WholeNumber
 from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ClusterError, OrbitError, Status, quote
@@ -79,7 +80,7 @@ def list_(
     *,
     actor_type: str,
     key: str | None,
-    key_kind: str,
+    key_kind: str | None,
     run_id: str,
     statuses: tuple[str, ...],
     limit: int,
@@ -99,7 +100,7 @@ def list_(
         raise click.UsageError("--key needs --type, too")
     request = lite.ListRunsRequest(type=actor_type, statuses=list(statuses), after=after, id=run_id)
     if key is not None:
-        request.actor = _reference(actor_of(actor_type, key, key_kind))
+        request.actor = _reference(actor_of(actor_type, key, key_kind, node))
     runs: list[dict[str, Any]] = []
 
     async def fetch(stub: lite.RunsStub) -> str:
@@ -280,7 +281,7 @@ def start(
     *,
     actor_type: str,
     words: tuple[str, ...],
-    key_kind: str,
+    key_kind: str | None,
     id: str,
     keys: Path | None,
     keywords: str | None,
@@ -302,7 +303,7 @@ def start(
         raise click.UsageError("METHOD is missing")
     if keywords is not None and (call[1:] or not isinstance(argument(keywords), dict)):
         raise click.UsageError("--keywords takes a JSON object with all arguments, in place of ARGS")
-    actors = [actor_of(actor_type, name, key_kind) for name in names]
+    actors = actors_of(actor_type, names, key_kind, node)
     arguments, runs = keywords or json.dumps([*map(argument, call[1:])], ensure_ascii=False), []
 
     async def send(stub: lite.RunsStub) -> None:
@@ -364,7 +365,7 @@ def _repair(
     usual: tuple[str, ...],
     *,
     named: tuple[str, ...],
-    key_kind: str,
+    key_kind: str | None,
     actor_type: str,
     method: str,
     statuses: tuple[str, ...],
@@ -379,7 +380,7 @@ def _repair(
     is_bulk, refused = bool(actor_type or method or statuses), []
     if len(named) != (0 if is_bulk else 3):
         raise click.UsageError("name one run as TYPE KEY ID, or many by --type, --workflow or --status")
-    runs = [] if is_bulk else [lite.Run(_reference(actor_of(named[0], named[1], key_kind)), named[2])]
+    runs = [] if is_bulk else [lite.Run(_reference(actor_of(named[0], named[1], key_kind, node)), named[2])]
 
     async def fetch(stub: lite.RunsStub) -> None:
         request = lite.ListRunsRequest(type=actor_type, statuses=[*(statuses or usual)])

@@ -299,6 +299,7 @@ def test_a_shell_reads_each_command_as_it_was_meant(browser):
         assert shell_words(words(text, text))[-3:] == ["Order", text, text]
         assert words(text, text).isprintable()
     assert words("a", "b") == "orbit-lite workflows show Order a b"
+    assert words("7", "b") == "orbit-lite workflows show --key-kind string Order 7 b"
     assert words(-7, "b") == "orbit-lite workflows show --key-kind int64 -- Order -7 b"
     assert words(Int32Key(7), "b") == "orbit-lite workflows show --key-kind int32 Order 7 b"
     assert words(NoKey(), "b") == "orbit-lite workflows show --key-kind none Order - b"

@@ -436,7 +436,7 @@ async def test_scheduled_calls_and_runs_wait_through_restarts_until_they_are_res
         await old.launch(ann.bonus, id="bonus")
         await command("backup", "backup", at=old)
         CLOSED.clear()
-    assert "wait for `orbit-lite resume`" in (await command("restore", "backup", "--paused")).out
+    assert "wait for `orbit-lite resume`" in (await command("restore", "backup")).out
     async with node("one.orbit") as new:
         assert await new.actor(Account, "ann").credit(0) == 0
         await new.consensus.take_snapshot()
@@ -452,15 +452,34 @@ async def test_scheduled_calls_and_runs_wait_through_restarts_until_they_are_res
         assert (await command("resume", "--json", at=new)).document == {"was_paused": False}
 
 
+@pytest.mark.parametrize("verb", [["restore"], ["raft", "restore", "--node-id", "one", "--cluster-id", "new"]])
+async def test_a_restored_cluster_is_paused_unless_the_operator_says_otherwise(command, verb):
+    async with node("old") as old:
+        await command("backup", "backup", at=old)
+    assert (await command(*verb, "backup", "--data-dir", "usual", "--json")).document["paused"]
+    assert not (await command(*verb, "backup", "--data-dir", "eager", "--no-paused", "--json")).document["paused"]
+
+
+async def test_a_cluster_on_postgresql_backs_up_its_keys_on_request(command, database_url):
+    async with founder(state=database_url) as old:
+        await old.actor(Account, "ann").credit(7)
+        await command("backup", "nightly", "--passphrase-file", "passphrase", at=old, status=1)
+        await command("backup", "backup", "--keys", "backup.keys", at=old)
+    await command("backup", "--verify", "backup", "--keys", "backup.keys")
+    await command("backup", "--verify", "backup", status=1)
+
+
 async def test_a_backup_does_not_pretend_to_hold_what_is_in_postgresql(command, database_url):
     async with node("old", state=database_url) as old:
         await old.actor(Account, "ann").credit(7)
-        told = await command("backup", "backup", at=old)
+        told = await command("backup", "backup", at=old, status=1)
+        await command("backup", "other", "--keys", "none.keys", at=old, status=1)  # the cluster has no CA
+    assert "has no actors" in (await command("backup", "--verify", "backup", status=1)).err
     assert "state    in PostgreSQL, NOT in this backup" in told.out
     assert "NOT in this backup" in told.err
     for file in Path("old/actors").iterdir():  # as after a crash, before the file was written
         file.unlink()
-    assert (await command("backup", "offline", "--data-dir", "old", "--json")).document["is_in_database"]
+    assert (await command("backup", "offline", "--data-dir", "old", "--json", status=1)).document["is_in_database"]
     assert "NOT in this backup" in (await command("restore", "backup")).err
     async with node("one.orbit", state=database_url) as new:
         assert await new.actor(Account, "ann").credit(0) == 7

@@ -49,7 +49,9 @@ def test_string_takes_every_argument_as_text(orbit: Orbit, node: dict[str, Any])
 
 
 def test_negative_numbers_are_no_options(orbit: Orbit, node: dict[str, Any]) -> None:
-    told = orbit("invoke", "-e", node["url"], "Echo", "-7", "echo", -5, "-1e3", "--timeout", "5s", "--", "-6")
+    told = orbit(
+        "invoke", "-e", node["url"], "--key-kind=int64", "Echo", "-7", "echo", -5, "-1e3", "--timeout", "5s", "--", "-6"
+    )
     assert told.document == [-5, -1000.0, -6]
 
 

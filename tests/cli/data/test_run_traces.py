@@ -97,7 +97,9 @@ async def test_a_requests_trace_has_its_run_and_the_queued_child_over_a_restart(
         order = node.actor(Order, "7")
         await order.pay()
         await node.get_run(order.fulfil, "r").result()
-        shown = (await asker(orbit, node)("workflows", "show", "Order", "7", "r", "--json")).document
+        shown = (
+            await asker(orbit, node)("workflows", "show", "--key-kind=string", "Order", "7", "r", "--json")
+        ).document
     above = ancestors(spans)
     assert above["start Order.fulfil"][-1] == "request"
     for name in ("step own", "step other", "start Order.send", "workflow Order.fulfil"):

@@ -143,15 +143,16 @@ def test_an_actor_that_is_named_wrongly_does_not_count_as_restored_or_exported(o
         orbit("backup", backup := tmp_path / "backup", endpoint)
         file.write_text('{"type":"Note","key":"new","state":{}}')
         orbit("actors", "import", file, endpoint)
+        text = ("--key-kind=string", endpoint)
         for name in ("Note:7", "Noet:new"):
-            told = orbit("restore", backup, "--actor", name, "--actor", "Note:new", "--yes", endpoint)
+            told = orbit("restore", backup, "--actor", name, "--actor", "Note:new", "--yes", *text)
             assert told.status == 1
             assert f"neither the backup nor the cluster has {name}" in told.err
             assert "--key-kind" in told.err
-            assert f"warning: nothing is saved of {name}" in orbit("actors", "export", "--actor", name, endpoint).err
+            assert f"warning: nothing is saved of {name}" in orbit("actors", "export", "--actor", name, *text).err
         for words in ("actors show Note 7", "actors delete Note 7", "workflows show Note 7 run"):
-            assert "--key-kind" in orbit(*words.split(), endpoint).err
-        assert "hint" not in orbit("actors", "cancel", "Note", "7", "call", endpoint).err
+            assert "--key-kind" in orbit(*words.split(), *text).err
+        assert "hint" not in orbit("actors", "cancel", "Note", "7", "call", *text).err
         both = ("--type", "Note", "--actor", "Note:é 🦊")
         told = orbit("restore", backup, *both, "--actor", "Note:new", "--yes", endpoint)
         assert "deletes   Note:new, which did not exist then\n\nrestored 3 of 3" in told.out

@@ -28,7 +28,7 @@ function commandWords(verb, address, id, endpoint, isWindows = navigator.platfor
   if (!type || `${address}${id}`.includes("\0")) return null;
   if (isWindows && `${address}${id}`.search(INVISIBLE) >= 0) return null;
   const options = endpoint ? ["-e", endpoint] : [];
-  if (keyKind !== "s") options.push("--key-kind", KEY_KINDS[keyKind]);
+  if (keyKind !== "s" || /^(-?\d+|-)$/.test(key)) options.push("--key-kind", KEY_KINDS[keyKind]);
   const names = [type, keyKind === "n" ? "-" : key, id];
   if (names.some(name => /^-./s.test(name))) options.push("--");
   return ["orbit-lite", "workflows", verb, ...options, ...names].map(isWindows ? cmdWord : shellWord);
