@@ -26,6 +26,7 @@ from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, fir
 from orbit_lite._actors.subscriptions import publishing
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
+from orbit_lite._actors.transactions.fingerprints import stands_for
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows import keyed_calls
 from orbit_lite._actors.workflows.handle import WorkflowRun
@@ -171,6 +172,9 @@ class ActorRef:
         return f"<ActorRef {quote(str(self.reference))}>"
 
 
+stands_for.register(ActorRef, lambda actor: actor.reference)
+
+
 class ActorAccess:
     """Gives nodes, clients and actors access to all actors of the cluster."""
 
@@ -239,11 +243,12 @@ class ActorAccess:
         state takes part.
 
         Args:
-            id: a name of your choice, such as an order number. For at least ten minutes after a commit, the same id
-                returns the first result, and runs nothing.
+            id: a name of your choice, such as an order number. For a day after a commit, the same id, function and
+                arguments return the first result, and run nothing.
             timeout: the time limit of the whole transaction. None means the default of the node or client.
 
         Raises:
+            IdempotencyKeyReused: the id has committed with another function or other arguments.
             TransactionAborted: the transaction did not commit in time, and nothing has changed.
             TransactionInDoubt: the cluster became unreachable during the commit. Ask `outcome` what happened.
         """
@@ -253,7 +258,7 @@ class ActorAccess:
         return await self._way().run_transaction(function, args, id=name, timeout=limit_of(timeout))
 
     async def outcome(self, id: str | UUID | int) -> Outcome:
-        """Return how a transaction has ended.
+        """Return how a transaction has ended. The cluster knows that for a day.
 
         A transaction that has not committed by now never will. You may still run a new transaction with the same id.
         """

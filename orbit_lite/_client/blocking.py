@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Ty
 from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
+from orbit_lite._actors.transactions.fingerprints import stands_for
 from orbit_lite._client.client import OrbitClient
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.actors import ActorAccess, ActorRef
@@ -171,6 +172,9 @@ class _Blocking:
 
     def __repr__(self) -> str:
         return f"<blocking {repr(self._inner).removeprefix('<').removesuffix('>')}>"
+
+
+stands_for.register(_Blocking, lambda value: stands_for(_inner_of(value)))
 
 
 class _BlockingMethod(_Blocking):

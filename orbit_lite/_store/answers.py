@@ -12,6 +12,11 @@ NOTE: Final = "@@"
 #: The id of the note that an operator has replaced the actor by an earlier copy. As the id of a transaction, it says
 #: that some actor was replaced.
 RESTORED: Final = f"{NOTE}restored"
+#: The same note, which is kept as long as a lasting result.
+RESTORED_LASTING: Final = f"{RESTORED} lately"
+#: A suffix for the result of a transaction whose id a user has chosen. Such a result is *lasting*: it is kept for a
+#: day; see `retention`. Releases up to 0.14.0 read it as space after JSON, but would forget the result early.
+LASTING: Final = "\r"
 #: Prefix of a transaction's id, under which its actors are kept as a JSON array. This is an answer of the actor NOTE.
 ACTORS_OF: Final = f"{NOTE}actors "
 #: Prefix of the id of a call without an idempotency key, under which its method and its answer's stamp are kept.

@@ -1,15 +1,19 @@
 """On every store, a transaction repeats no code that others can notice, and only a true repeat does nothing."""
 
 import asyncio
+import uuid
 from collections import Counter
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
 from orbit_lite import (
     ActorContext,
     AddressableReference,
+    BlockingClient,
     Executed,
+    IdempotencyKeyReused,
     InvocationFailed,
     OrbitClient,
     OrbitError,
@@ -124,8 +128,39 @@ class Account:
             await bob.balance()
             await self.context.actor("Account", "bob").invoke("balance")
 
+    async def _book(self, cents: int, stamp: str) -> int:
+        return await self.context.actor(Account, "books").add(cents)
+
+    async def book_and_fail_once(self, id: str, amounts: list[int]) -> None:
+        """Book each amount under the same id, with a value that is new in each attempt."""
+        for cents in amounts:
+            await self.context.transact(self._book, cents, str(uuid.uuid4()), id=id)
+        EFFECTS[id] += 1
+        if EFFECTS[id] == 1:
+            raise InvocationFailed.because("the mail has failed")
+
+    async def book_later(self, id: str) -> None:
+        self.context.later("ask_clerk", id, after=0)
+
+    async def ask_clerk(self, id: str) -> None:
+        await self.context.actor(Clerk, id).book_and_fail_once(id, [5])
+
+    @workflow
+    async def book_in_step(self, id: str, amounts: list[int]) -> None:
+        book = partial(self.book_and_fail_once, id, amounts)
+        await self.context.step("book", lambda: book(), retries=2, backoff=0.01)  # noqa: PLW0108  # outside the actor
+
     async def add_and_tell(self):
         yield await self.add(1)
+
+
+@actor("Clerk")
+class Clerk:
+    """Has no state, so its method runs again although a transaction of it has committed."""
+
+    context: ActorContext
+    _book = Account._book
+    book_and_fail_once = Account.book_and_fail_once
 
 
 @pytest.fixture(params=["Raft", pytest.param("PostgreSQL", marks=pytest.mark.server)])
@@ -138,7 +173,7 @@ def place(request, tmp_path):
 
 @pytest.fixture
 async def node(place):
-    async with OrbitNode(port=0, actors=[Account], **place) as node:
+    async with OrbitNode(port=0, actors=[Account, Clerk], **place) as node:
         yield node
 
 
@@ -209,6 +244,72 @@ async def test_a_listed_error_is_the_actors_answer_whatever_its_class(node, clie
         for is_in_transaction in (False, True):
             assert await node.actor(Account, "ann").fail_in_step(kind, is_in_transaction) == kind
         assert EFFECTS["charge"] == 4, kind
+
+
+async def charge(access, name, cents):
+    return await access.actor(Account, name).add(-cents)
+
+
+async def refund(access, name, cents):
+    return await access.actor(Account, name).add(cents)
+
+
+async def test_a_used_id_returns_its_result_only_for_the_same_function_and_arguments(node, client):
+    async def nested(access, function, *args):
+        await access.actor(Account, "bob").add(1)
+        return await access.transact(function, access, *args, id="order")
+
+    assert await node.transact(charge, node, "ann", 5, id="order") == -5
+    for access in (node, client):
+        assert await access.transact(charge, access, "ann", 5, id="order") == -5
+        assert await access.transact(nested, access, charge, "ann", 5) == -5
+        for function, *args in [(refund, "ann", 5), (charge, "ann", 6), (charge, "bob", 5)]:
+            with pytest.raises(IdempotencyKeyReused, match="'order' has committed with another function or other"):
+                await access.transact(function, access, *args, id="order")
+            with pytest.raises(IdempotencyKeyReused):
+                await access.transact(nested, access, function, *args)
+        assert (await access.outcome("order")).result == "-5"
+    assert await balances(node, "ann", "bob") == [-5, 2]
+
+
+async def test_of_two_transactions_that_race_for_an_id_one_raises(node):
+    async def pay(name):
+        await node.actor(Account, name).add(1)
+        await meet("both have begun")
+
+    errors = await asyncio.gather(*(node.transact(pay, name, id=7) for name in ("ann", "bob")), return_exceptions=True)
+    assert [type(error) for error in errors if error] == [IdempotencyKeyReused]
+    assert sum(await balances(node, "ann", "bob")) == 1
+
+
+async def test_the_actor_of_a_proxys_method_counts_as_an_argument_for_every_client(node):
+    def repeat(name):
+        with BlockingClient(f"127.0.0.1:{node.port}") as orbit:
+            return orbit.transact(orbit.actor(Account, name).add, 5, id="order")
+
+    await node.transact(node.actor(Account, "ann").add, 5, id="order")
+    assert await asyncio.to_thread(repeat, "ann") == 5
+    with pytest.raises(IdempotencyKeyReused):
+        await asyncio.to_thread(repeat, "bob")
+
+
+async def test_a_retried_step_finds_its_transaction_although_its_arguments_are_new(node):
+    await node.actor(Account, "shop").book_in_step("one", [5])
+    assert (EFFECTS["one"], await balances(node, "books")) == (2, [5])
+
+
+async def test_no_retry_lets_a_step_swallow_other_work_under_a_used_id(node):
+    for amounts in ([5, -5], [-5]):  # first its own second transaction, and then another run's
+        with pytest.raises(InvocationFailed, match="has committed with another function"):
+            await node.actor(Account, "shop").book_in_step("two", amounts)
+    assert await balances(node, "books") == [5]
+
+
+async def test_a_retried_scheduled_call_finds_its_transaction_although_its_arguments_are_new(node):
+    await node.actor(Account, "shop").book_later("three")
+    while EFFECTS["three"] < 2:  # noqa: ASYNC110
+        await asyncio.sleep(0.02)
+    assert await balances(node, "books") == [5]
 
 
 class Stock:

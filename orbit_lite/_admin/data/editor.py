@@ -19,7 +19,7 @@ from orbit_lite._actors.runs.layout import RUNS
 from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite._admin.data.fences import Fences
 from orbit_lite._admin.node import Node
-from orbit_lite._store.answers import RESTORED
+from orbit_lite._store.answers import RESTORED, RESTORED_LASTING
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.keys import NONE
 from orbit_lite._store.ports import Store
@@ -256,6 +256,7 @@ class Editor:
                 raise ParseError(f"nothing has changed: {problem}")
             if any(edit.is_restore for edit in edits):  # for the transactions whose actors are not known
                 await self.journal.settle(RESTORED)
+                await self.journal.settle(RESTORED_LASTING)
             await self.journal.commit(changes)
         except OrbitError:
             # A record that holds only a claim would stay for ever.
@@ -304,7 +305,7 @@ def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
         found.version,
         max(found.version + 1, edit.least_version),
         edit.state,
-        answers={RESTORED: "null"} if edit.is_restore else {},
+        answers={RESTORED: "null", RESTORED_LASTING: "null"} if edit.is_restore else {},
         # A queued run must tell its queue that it is back, or has another name. A running run has lost its execution.
         later=[
             replace(call, due=now) if call.due in QUEUED_RUN_DUES or call.due in RUNNING_RUN_DUES else call

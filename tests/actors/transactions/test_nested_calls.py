@@ -227,16 +227,16 @@ async def test_no_method_can_catch_the_crash(cluster, way, kind, method):
 
 
 @virtual_time
-async def test_the_function_of_a_transaction_can_catch_the_crash(cluster):
+async def test_a_function_that_catches_an_interrupted_methods_error_cannot_commit_without_it(cluster):
     async def send_or_keep():
         try:
             return await cluster.actor(Courier, key).send()
-        except InvocationFailed as error:
-            return f"{error.executed.name}, retryable: {error.retryable}"
+        except InvocationFailed:
+            return "kept"
 
     key = await kill_a_depot(cluster)
-    assert await cluster.transact(send_or_keep) == "YES, retryable: False"
-    assert await counts(cluster, key) == [0, 0]
+    assert await cluster.transact(send_or_keep) == "taken"
+    assert await counts(cluster, key) == [1, 1]
 
 
 @ways

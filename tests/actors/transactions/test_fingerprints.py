@@ -1,0 +1,82 @@
+"""Which functions and arguments count as the same work."""
+
+import enum
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from functools import partial, wraps
+from itertools import combinations
+from uuid import UUID
+
+import pytest
+
+from orbit_lite import IdempotencyKeyReused
+from orbit_lite._actors.transactions.fingerprints import Fingerprints
+from orbit_lite._actors.workers import worker_step_key
+from orbit_lite.model import AddressableReference
+
+
+@dataclass
+class Order:
+    cents: int
+    client: object
+
+
+class Kind(enum.Enum):
+    CHARGE = "charge"
+    REFUND = "refund"
+
+
+def pay(*args, **keywords):
+    pass
+
+
+def text(*args, function=pay):
+    return Fingerprints("order", function, args).text
+
+
+def values():
+    cycle = [1]
+    cycle += [cycle, cycle]
+    return [
+        *(None, True, 1, 2, 10**5000, 1.5, "1", "\ud800", b"1", Decimal("1.5"), UUID(int=1), date(2027, 1, 1), *Kind),
+        *([], [1], [1, 2], [2, 1], [[1], 2], {"a": 1}, {"a": 2}, {"b": 1}, {1, 3}, cycle, object()),
+        *(Order(1, object()), Order(2, object()), *(AddressableReference.of("Account", key) for key in (7, "7"))),
+    ]
+
+
+def test_equal_data_is_the_same_work_and_other_data_is_not():
+    texts = list(map(text, values()))
+    assert texts == list(map(text, values()))
+    assert all(one != other for one, other in combinations(texts, 2))
+
+
+def test_order_and_the_kind_of_a_sequence_do_not_count():
+    assert text({"a": 1, "b": 2}, {0, 8}, [1]) == text({"b": 2, "a": 1}, {8, 0}, (1,))
+
+
+def test_an_iterator_is_not_used_up():
+    text(numbers := iter([1]))
+    assert list(numbers) == [1]
+
+
+def test_a_function_counts_by_its_name_and_the_arguments_of_a_partial():
+    assert text(function=wraps(pay)(lambda: None)) == text()
+    functions = [pay, text, partial(pay, 1), partial(pay, 2), partial(pay, cents=1), partial(pay, cents=2)]
+    assert len({text(function=function) for function in functions}) == len(functions)
+
+
+@pytest.mark.parametrize("result", ["null", "[1] ", '"\\t"\n', "5\r"])
+def test_a_result_of_an_earlier_release_fits_any_work(result):
+    Fingerprints("order", pay, [1]).check(result)
+    with pytest.raises(IdempotencyKeyReused):
+        Fingerprints("order", pay, [1]).check(f"null{text(2)}")
+
+
+async def test_a_retried_step_in_a_worker_process_finds_only_the_transaction_of_the_same_place():
+    worker_step_key.set(partial(str, "step"))
+    saved = f"null{text('first attempt')}"
+    worker_step_key.set(partial(str, "step"))
+    Fingerprints("order", pay, ["second attempt"]).check(saved)
+    with pytest.raises(IdempotencyKeyReused):
+        Fingerprints("order", pay, ["its next transaction"]).check(saved)
