@@ -23,6 +23,8 @@ BANK_RULES = {
     "atomicity": "a transaction changes all its actors in one entry, and a scheduled call is saved with its cause",
     "durability": "what was saved or answered is never lost",
     "once": "no call counts twice",
+    "repetition": "a method runs again only after a failure, or if nobody can notice; a listed error is an answer",
+    "refusal": "only a true repeat does nothing, and a participant's no is a no",
     "money": "no money appears or disappears",
     "serializability": "all answers fit one order of the operations, which is that of the log and fits real time",
     "subscriptions": "a subscriber gets all that is committed and nothing else, in order, and once",

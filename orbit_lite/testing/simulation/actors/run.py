@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from orbit_lite._two_phase.ports import Resource
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
 from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report, draw_weighted, full_plan
@@ -12,6 +13,7 @@ from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_lite.testing.simulation.actors._audience import Audience, LiveAccount
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._indexed import IndexedAccount
+from orbit_lite.testing.simulation.actors._repeats import SHELF, EmptyShelf, Shop, Shoppers
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Operation
 from orbit_lite.testing.simulation.actors.customers import TILL, VAULT, Customers
 from orbit_lite.testing.simulation.actors.log import Log
@@ -30,6 +32,8 @@ _ABROAD = 0.35
 _INDEXED = 0.5
 #: Share of the runs with indexes that also have subscribers.
 _LIVE = 0.5
+#: Share of the runs with shops beside the bank.
+_SHOPS = 0.4
 
 
 def run_bank(
@@ -59,6 +63,7 @@ class BankSimulation(ClusterSimulation):
         self._has_indexes = self.world.stream("indexes").random() < _INDEXED
         self._witness = Witness(self.world, self._operations, has_indexes=self._has_indexes)
         self._is_live = self._has_indexes and self.world.stream("live").random() < _LIVE
+        self._has_shops = self.world.stream("shops").random() < _SHOPS
         self._audience: Audience | None = None
         abroad = NodeId("abroad") if self._random.random() < _ABROAD else None
         if abroad is not None:
@@ -77,6 +82,8 @@ class BankSimulation(ClusterSimulation):
     def _begin(self) -> None:
         super()._begin()
         self._customers.begin(self.plan.clients)
+        if self._has_shops:
+            Shoppers(self.network, self._customers, self.nodes)
         if self._is_live:
             self._audience = Audience(self.network, self._customers, self.nodes, self._witness.books)
 
@@ -87,10 +94,13 @@ class BankSimulation(ClusterSimulation):
             registry.register(LiveAccount if self._is_live else IndexedAccount, operations=self._operations)
         elif is_ours:
             registry.register(Account)
+        if is_ours and self._has_shops:
+            registry.register(Shop, world=self.world)
+        ours: dict[str, Resource] = {VAULT.addressable_type: self._vault, SHELF.addressable_type: EmptyShelf()}
         return Member(
             node_id,
             registry=registry,
-            resources={VAULT.addressable_type: self._vault} if is_ours else {TILL.addressable_type: self._till},
+            resources=ours if is_ours else {TILL.addressable_type: self._till},
             placement={} if is_ours else {BOOK: self._random.choice(self.nodes)},
             partners=[other for other, theirs in self._logs.items() if theirs is not log],
             **options,
