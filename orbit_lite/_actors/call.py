@@ -109,6 +109,7 @@ class ActorCall:
         "id",
         "intercept",
         "is_accepted",
+        "is_inert",
         "is_over",
         "is_reading",
         "jobs",
@@ -172,6 +173,8 @@ class ActorCall:
         self.answer: str | None = None
         #: Whether a transaction of the method has committed.
         self.has_counted = False
+        #: Whether the call is known to have changed no actor; see `calls.scheduled_work`.
+        self.is_inert = False
         #: Whether a request of the method has met an outage of the database; see `calls.outages`.
         self.has_met_outage = False
         #: The start time of the transaction that the method runs.

@@ -327,6 +327,7 @@ class ActorAccess:
 
         Args:
             id: the run's name among the runs of its actor. If that run exists, it is returned, and nothing starts.
+                A launch with other arguments raises IdempotencyKeyReused.
             queue_key: the customer, tenant or other group to which the per-key limits of the workflow's `Queue` apply.
             priority: in a queue, a run with a higher priority starts first.
             keywords: further keyword arguments for the workflow. If the workflow has a parameter with the name of an
@@ -779,11 +780,12 @@ class ActorContext(ActorAccess):
         """Send a value to all open runs of this actor, or only to the run whose id is `run`.
 
         The signal is saved together with the running method's changes. Each run keeps the signal until it calls `wait`.
+        If there is no such run, not even an ended one, the method fails, unless it changes the actor's saved data.
 
         Args:
             type: the value's type, if the value itself does not show it, as with a generic class.
         """
-        self._runs().services.inbox.send(
+        self._runs().services.inbox.send_or_fail(
             workflows.primitives.signal(name, value, "" if run is None else parse_run_id(run), type)
         )
 

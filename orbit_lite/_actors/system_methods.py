@@ -24,6 +24,8 @@ class SystemMethods:
     starting: tuple[str, ...] = ()
     #: The suffixes of the methods that stop accepted work.
     stopping: tuple[str, ...] = ()
+    #: Begins the arguments of a driving call that only wraps a call of a user's method.
+    wrapping: str = "\0"
     #: The actor types that have only system methods, and run none of the user's code.
     built_in_types: frozenset[str] = frozenset()
 

@@ -16,6 +16,7 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.routing import Forward, route
 from orbit_lite._actors.definition import ActorDefinition, check_names
+from orbit_lite._actors.patience import current_tries
 from orbit_lite._actors.threads import current_step
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -224,7 +225,8 @@ class Locator:
         once none of those nodes is expected to come back.
         """
         late_at = call.late_at
-        call.late_at = math.inf  # no queue is to blame, so its time limit runs
+        if current_tries.get() is None:  # else it would be made again anyway
+            call.late_at = math.inf  # no queue is to blame, so its time limit runs
         try:
             while self._waits_for_host(call):
                 if self._population.keeps_homes:  # the drain would wait for this call

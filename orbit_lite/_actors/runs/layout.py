@@ -15,6 +15,8 @@ TRACES: Final = "workflow traces"
 INBOX: Final = "workflow inbox"
 SIGNALS: Final = "workflow signals"
 KEYS: Final = "workflow keys"
+#: The spaces that hold runs, and what belongs to them.
+OF_RUNS: Final = frozenset({RUNS, OPEN, STEPS, FAILURES, TRACES, INBOX, SIGNALS, KEYS})
 SCHEDULES: Final = "workflow schedules"
 #: The only space of a queue's actor.
 QUEUE: Final = "queue rows"

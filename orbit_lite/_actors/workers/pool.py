@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final, NamedTuple
 
+from orbit_lite._actors.patience import current_patience
 from orbit_lite._actors.step_results import read_step_result
 from orbit_lite._actors.workers import NodeAddress, NoProcesses, logs
 from orbit_lite._actors.workers.exceptions import unpack_error
@@ -167,6 +168,7 @@ class WorkerCall:
         self._step_key = step_key
         self._on_key_read = on_key_read
         self._is_accepted = is_accepted
+        self._is_patient = current_patience.get() is not None
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
         self._is_killed = False
@@ -213,7 +215,8 @@ class WorkerCall:
 
     def _call_in(self, worker: _Worker) -> Any:
         levels = logs.levels()
-        request = self._call, self._step_key, self._is_accepted, None if levels == worker.levels else levels
+        new_levels = None if levels == worker.levels else levels
+        request = self._call, self._step_key, (self._is_accepted, self._is_patient), new_levels
         worker.levels = levels
         began = time.monotonic()
         try:

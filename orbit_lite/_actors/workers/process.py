@@ -14,6 +14,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 
+from orbit_lite._actors.patience import Patience, current_patience
 from orbit_lite._actors.step_results import write_step_result
 from orbit_lite._actors.workers import NodeAddress, has_accepted_work, is_importing, own_node, worker_step_key
 from orbit_lite._actors.workers.exceptions import pack_error
@@ -103,13 +104,20 @@ def _load(
 
 
 def _call(
-    read_key: Callable[[str], str], call: bytes, step_key: str, is_accepted: bool, levels: dict[str, int] | None
+    read_key: Callable[[str], str],
+    call: bytes,
+    step_key: str,
+    kind: tuple[bool, bool],
+    levels: dict[str, int] | None,
 ) -> _Outcome:
     if levels is not None:
         set_levels(levels)
     worker_step_key.set(partial(read_key, step_key))
+    is_accepted, is_patient = kind
     if is_accepted:
         has_accepted_work.set()
+    if is_patient:
+        current_patience.set(Patience())
     try:
         function, args, keywords, annotated = unpack(call)
     except Exception as error:  # noqa: BLE001

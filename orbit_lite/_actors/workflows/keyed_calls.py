@@ -23,10 +23,13 @@ from orbit_lite._values.notes import note_of, noted
 from orbit_lite.model import Json, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 
+#: Begins the arguments of the wrapping call.
+ONCE = '["once"'
+
 
 def has_key(method: str, arguments: str) -> bool:
     """Return whether a scheduled call is a wrapper that adds an idempotency key to another call."""
-    return method == WORKFLOW and arguments.startswith('["once"')
+    return method == WORKFLOW and arguments.startswith(ONCE)
 
 
 def without_key(call: LaterCall) -> LaterCall:

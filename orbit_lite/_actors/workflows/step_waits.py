@@ -11,6 +11,7 @@ from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.system_methods import SystemMethods
+from orbit_lite._actors.workflows.keyed_calls import ONCE
 from orbit_lite.model import AddressableReference, JsonText
 from orbit_lite.model.messages import WORKFLOW
 
@@ -20,6 +21,7 @@ SYSTEM_METHODS = SystemMethods(
     waiting=("$wait",),
     starting=("$start",),
     stopping=("$cancel", "$terminate"),
+    wrapping=ONCE,
     built_in_types=frozenset([QUEUE_TYPE]),
 )
 

@@ -55,7 +55,6 @@ async def test_signals_reach_the_open_runs_in_order_also_before_they_wait(node):
         await me.context.sleep("1h")
         return [await me.context.wait("bid", timeout="1h") for _ in range(3)]
 
-    await node.job.tell("bid", "for nobody")
     first = await node.start(flow, id="first")
     await node.job.tell("bid", 1)
     second = await node.start(flow)

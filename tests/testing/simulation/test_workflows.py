@@ -8,6 +8,10 @@ from functools import cache
 import pytest
 
 from orbit_lite._actors.calls import probation
+from orbit_lite._actors.calls.scheduled_work import ScheduledWork
+from orbit_lite._actors.patience import Patience, _try
+from orbit_lite._actors.workflows.activation.inbox import Inbox
+from orbit_lite._actors.workflows.control.starting import Starter
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.simulation.actors._seeds import run_actors
 from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
@@ -62,6 +66,21 @@ def test_a_key_that_changes_is_noticed(monkeypatch):
         Ledger, "name_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)
     )
     assert any(run_workflows(seed).rule == "keys" for seed in SEEDS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("rule", "owner", "name", "careless"),
+    [
+        ("retries", ScheduledWork, "run", lambda self, cell, call, serve, **_: serve()),
+        ("patience", Patience, "outlast", lambda self, request, tries: _try(request, tries)),
+        ("repeats", Starter, "_has_other_arguments", lambda *_: False),
+        ("repeats", Inbox, "send_or_fail", Inbox.send),
+    ],
+)
+def test_work_that_is_repeated_or_ignored_is_noticed(monkeypatch, rule, owner, name, careless):
+    monkeypatch.setattr(owner, name, careless)
+    assert any(run_workflows(seed).rule == rule for seed in range(4, 200, 5))
 
 
 @pytest.mark.slow

@@ -30,11 +30,18 @@ WORKFLOW_RULES = {
     "signals": "a run takes its signals once and in order, and no wait times out while one is there",
     "races": "a race has one winner",
     "cancellation": "a run is cancelled only on request, and then runs its `finally` block",
+    "retries": "the retry of a scheduled call repeats no call that has changed an actor, unless its process has died",
+    "patience": "an outside step does not begin again because a drain has cut off its call of an actor",
+    "repeats": "a launch with a used id and other arguments raises, and so does a signal for an unknown run",
     "endings": "no run fails or pauses, and its caller gets its saved result",
 }
 SIGNAL = "go"
 #: How many actors a step changes, by the last word of its name.
 _CHANGES = {"method": 1, "call": 1, "nested": 3, "transaction": 3}
+
+
+class Refusal(Exception):
+    """The error that a simulated workflow step raises on purpose."""
 
 
 @dataclass(slots=True)
@@ -74,6 +81,10 @@ class Model:
         self._effects = Counter[str]()
         self._saved_steps: dict[object, list[str]] = {}
         self._taken = Counter[str]()
+        self._failures = Counter[str]()
+        #: By scheduled call and process, a number from when an attempt there first had its credit.
+        self._credited: dict[tuple[str, object], int] = {}
+        self.fail = world.fail
 
     # ------------------------------------------------------------ what steps do
 
@@ -152,6 +163,27 @@ class Model:
         function = self._functions.get(name)
         if function is not None and function.process is not asyncio.get_running_loop():
             self._world.coverage["outcome taken over"] += 1
+
+    def cover(self, effect: str, has_occurred: bool) -> None:
+        """Count an effect that a batch should have."""
+        self._world.coverage[effect] += has_occurred
+
+    def fails(self, name: str, failures: int) -> bool:
+        """Count an attempt at some work, and return whether it is one of the first `failures`, which are to fail."""
+        self._failures[name] += 1
+        return self._failures[name] <= failures
+
+    def credited(self, name: str, *, began: int, credit: int) -> None:
+        """Check that an attempt at a scheduled call has not repeated the call that an earlier one has made here.
+
+        Args:
+            began: a `new_number` from the beginning of the attempt.
+            credit: the `new_number` that the call has returned.
+        """
+        earlier = self._credited.setdefault((name, asyncio.get_running_loop()), self.new_number())
+        if earlier < began < credit:
+            self.fail("retries", f"the retry of {name} has changed its callee again")
+        self.cover("scheduled call retried", earlier < began)
 
     # ------------------------------------------------------------ what the log saves
 

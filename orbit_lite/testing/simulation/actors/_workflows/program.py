@@ -13,7 +13,8 @@ from random import Random
 from typing import Any
 
 from orbit_lite import ActorContext, actor, step_key, workflow
-from orbit_lite.testing.simulation.actors._workflows.model import SIGNAL, Model
+from orbit_lite.testing.simulation.actors._workflows.chores import Clerk, Courier, errand
+from orbit_lite.testing.simulation.actors._workflows.model import SIGNAL, Model, Refusal
 
 KEYS = ("a", "b", "c")
 
@@ -24,6 +25,8 @@ _LEAVES = {
     "nested": 2,
     "transaction": 2,
     "refused": 1,
+    "reminder": 1,
+    "errand": 1,
     "sleep": 2,
     "wait": 2,
     "timed": 2,
@@ -70,10 +73,6 @@ def waits_in(plan: list[Any]) -> Iterator[None]:
             yield
         elif kind in ("gather", "race"):
             yield from waits_in(details[0] + details[1])
-
-
-class Refusal(Exception):
-    """The error that a simulated workflow step raises on purpose."""
 
 
 @dataclass
@@ -153,6 +152,10 @@ class Worker:
                         await context.step(name, self.refuse, name, number)
                     except Refusal:
                         continue
+                case "reminder", key, _, failures:
+                    await context.step(name, context.actor(Clerk, key).plan, name, failures)
+                case "errand", _, seconds, cuts:
+                    await context.step(name, errand, self._model, context.actor(Courier, name), name, seconds, cuts)
                 case "sleep", _, seconds, _:
                     await context.sleep(seconds)
                 case "wait" | "timed", _, seconds, _:
@@ -214,3 +217,7 @@ class Worker:
         if self.state.sent.get(run, 0) < value:
             self.state.sent[run] = value
             self.context.signal(SIGNAL, value, run=run)
+
+    async def send_astray(self) -> None:
+        """Send a signal to a run that does not exist."""
+        self.context.signal(SIGNAL, 0, run="unknown")

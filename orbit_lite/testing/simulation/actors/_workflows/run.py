@@ -19,8 +19,9 @@ from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report, d
 from orbit_lite.testing.simulation.actors._cluster import FAULTS, TROUBLE, ClusterSimulation
 from orbit_lite.testing.simulation.actors._programs.client import Clients, virtual_clock
 from orbit_lite.testing.simulation.actors._stored import Commits
-from orbit_lite.testing.simulation.actors._workflows.model import Model
-from orbit_lite.testing.simulation.actors._workflows.program import KEYS, Refusal, Worker, draw_rounds, waits_in
+from orbit_lite.testing.simulation.actors._workflows.chores import Clerk, Courier, Till
+from orbit_lite.testing.simulation.actors._workflows.model import Model, Refusal
+from orbit_lite.testing.simulation.actors._workflows.program import KEYS, Worker, draw_rounds, waits_in
 from orbit_lite.testing.simulation.actors.member import LEASE, Member
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
@@ -39,9 +40,14 @@ WORKFLOW_EFFECTS = (
     "run recovered",
     "run started over",
     "run cancelled",
+    "scheduled call retried",
+    "call outlasted a drain",
+    "request refused",
 )
 #: Runs that callers launch, and the share that they cancel.
 _RUNS, _CANCELLED = 8, 0.3
+#: The share of callers that also make requests which must be refused.
+_MISTAKEN = 0.3
 #: Seconds before a caller tries again.
 _PAUSE = 0.2
 #: Why a call is rightly refused if the faults have lost two attempts, and keep the second node away. Callers repeat it.
@@ -88,7 +94,8 @@ class _WorkflowSimulation(ClusterSimulation):
         self._model = Model(self.world)
         if self.world.stream("patience").random() >= _PATIENT:
             self._model.patience = 2 * LEASE
-        self.registry.register(Worker, model=self._model)
+        for cls in (Worker, Clerk, Till, Courier):
+            self.registry.register(cls, model=self._model)
         self._commits = Commits()
         self._callers = self._clients = Clients(self.network)
         self._tasks: list[asyncio.Task[None]] = []
@@ -159,6 +166,12 @@ class _WorkflowSimulation(ClusterSimulation):
                     await asyncio.sleep(_PAUSE)
 
         await ask(lambda client, worker: client.launch(worker.work, id, rounds, [], is_endless, id=id))
+        if random.random() < _MISTAKEN:
+            await self._expect_refusal(
+                f"a launch of {id} with other arguments",
+                ask(lambda client, worker: client.launch(worker.work, id, rounds, [], not is_endless, id=id)),
+            )
+            await self._expect_refusal("a signal for an unknown run", ask(lambda _, worker: worker.send_astray()))
         for value, _ in enumerate((wait for plan in rounds for wait in waits_in(plan)), 1):
             await asyncio.sleep(random.choice((0.0, 0.05, 1.0)))
             await ask(lambda _, worker: worker.send(id, value))  # noqa: B023  # it is called at once
@@ -174,6 +187,14 @@ class _WorkflowSimulation(ClusterSimulation):
             told = "cancelled", []
         if told != (saved := (model.runs[id].status, json.loads(model.runs[id].result or "[]"))):
             self.world.fail("endings", f"the caller of {id} has got {told}, and the log has {saved}")
+
+    async def _expect_refusal(self, what: str, request: Awaitable[object]) -> None:
+        try:
+            await request
+        except InvocationFailed:
+            self.world.coverage["request refused"] += 1
+        else:
+            self.world.fail("repeats", f"{what} has done nothing, and has not raised")
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
         if machine == ACTORS and (changes := self._commits.apply(index, data)):
