@@ -1,7 +1,7 @@
 """Count a server's running calls, and shed a new call if the server or its method has no place for it.
 
 The server has `max_concurrent_calls` places. A method has as many as its `MethodLimit` says.
-A critical call needs none.
+A critical call is never shed, and takes none of the server's places.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ from orbit_lite.rpc.wire.headers import RequestHead
 from orbit_lite.rpc.wire.overload import is_actor_call, is_critical, overloaded_reply, shed_reply
 
 log = logging.getLogger("orbit_lite.rpc")
+
+#: For speed: a global is faster to read than a member of an enum.
+_EXPIRED = Status.DEADLINE_EXCEEDED
 
 
 class Places:
@@ -51,9 +54,12 @@ class Places:
             self._count_shed(cause)
             return shed_reply(0.0, cause)
         limit = self.methods.get(head.path)
-        if limit is None or limit.running < limit.most or head.timeout is None or is_critical(block.fields):
+        if limit is None or limit.running < limit.most or head.timeout is None:
             return None
-        if not limit.refuses(head.timeout, monotonic()):
+        if self._attributes.config.max_queue_time is None or is_critical(block.fields):
+            return None
+        # All actors share one method, so that its calls have no queue in common.
+        if is_actor_call(head.path) or not limit.refuses(head.timeout, monotonic()):
             return None
         cause = f"calls of {head.path} have expired in their handlers, so only {ceil(limit.most)} may run at once"
         self._count_shed(cause)
@@ -61,17 +67,11 @@ class Places:
 
     def take(self, call: ServerCall[Any, Any], head: RequestHead) -> None:
         """Give a place to a call whose handler has not ended at once."""
-        config = self._attributes.config
-        # All actors share one method, so that its calls have no queue in common.
-        has_limit = call.method.is_unary and config.max_queue_time is not None and not is_actor_call(head.path)
-        timeout = head.timeout if has_limit else None
-        if timeout is None and config.max_concurrent_calls is None:
-            return
-        if is_critical(cast(HeaderBlock, call.stream.head).fields):
-            return
-        if timeout is None:
+        if self._attributes.config.max_concurrent_calls is not None:
+            if is_critical(cast(HeaderBlock, call.stream.head).fields):
+                return
             self.held[call] = None
-        else:
+        if (timeout := head.timeout) is not None and call.method.is_unary:
             limit = self.methods[head.path]
             self.held[call] = limit, limit.begin(), timeout
 
@@ -84,7 +84,7 @@ class Places:
         """Free the place of a call whose handler has ended, if it has one."""
         if (counted := self.held.pop(call, None)) is not None:
             limit, crowd, timeout = counted
-            is_answered = not call.is_abandoned and call.status is not Status.DEADLINE_EXCEEDED
+            is_answered = not call.is_abandoned and call.status is not _EXPIRED
             limit.end(crowd, call.started, timeout, monotonic(), is_answered)
 
     def _count_shed(self, cause: str) -> None:
