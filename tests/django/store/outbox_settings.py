@@ -5,6 +5,7 @@ import os
 
 from store import settings
 
+DEBUG = True
 SECRET_KEY = "test"
 INSTALLED_APPS = settings.INSTALLED_APPS
 DATABASES = settings.DATABASES | {"outbox": json.loads(os.environ["STORE_DATABASE"])}
