@@ -68,6 +68,20 @@ def test_each_advised_option_lets_the_node_serve(start, orbit, request, tmp_path
     process.kill()
 
 
+@pytest.mark.slow
+def test_a_restored_node_logs_that_it_is_paused(start, orbit, tmp_path):
+    old = start(*SERVE, *BANK, "--data-dir", tmp_path / "old")
+    url = json.loads(old.stdout.readline())["url"]
+    assert orbit("invoke", "Account", "ann", "credit", 5, "-e", url).status == 0
+    assert orbit("backup", tmp_path / "backup", "-e", url).status == 0
+    old.terminate()
+    assert "paused" not in old.stderr.read()
+    assert orbit("restore", tmp_path / "backup", "--data-dir", tmp_path / "new").status == 0
+    new = start(*SERVE, *BANK, "--data-dir", tmp_path / "new")
+    assert any("`orbit-lite resume`" in line for line in new.stderr)
+    new.kill()
+
+
 async def test_a_type_that_is_registered_later_is_refused_each_time():
     node = OrbitNode(port=0)
     node._needs_place = True
