@@ -173,6 +173,11 @@ else:
                         yield Path(folder, name), name, descriptor
 
 
+def settings_folder(program: str) -> str:
+    """Return the folder in which a program keeps this user's settings: ~/.PROGRAM, or on Windows in APPDATA."""
+    return os.path.expandvars(rf"%APPDATA%\{program}") if IS_WINDOWS else os.path.expanduser(f"~/.{program}")
+
+
 def mode_allows(about: os.stat_result, permissions: int) -> bool:
     """Return whether a `stat` result describes a regular file that has any of these permission bits.
 

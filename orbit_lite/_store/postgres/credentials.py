@@ -11,8 +11,7 @@ from typing import Final
 
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.login import raw
-from orbit_lite._system import IS_WINDOWS
-from orbit_lite._system.files import mode_allows
+from orbit_lite._system.files import mode_allows, settings_folder
 from orbit_lite._system.tls import add_missing_roots
 from orbit_lite._text import decode, path_of
 from orbit_lite.errors import ConfigurationError
@@ -66,8 +65,7 @@ def with_default_files(address: Address) -> Address:
 
 def _default_file(name: str) -> str:
     """Return the path of a file in libpq's folder of this user, or "" if the user can see no such file."""
-    folder = os.path.expandvars(r"%APPDATA%\postgresql") if IS_WINDOWS else os.path.expanduser("~/.postgresql")
-    path = os.path.join(folder, name)
+    path = os.path.join(settings_folder("postgresql"), name)
     return path if os.path.exists(path) else ""
 
 
