@@ -44,10 +44,11 @@ if TYPE_CHECKING:
     from orbit_lite.services.reflection import reflection_services as reflection_services
     from orbit_lite.services.reflection_client import ReflectionClient as ReflectionClient
     from orbit_lite.services.transactions.coordination import TransactionsService as TransactionsService
+    from orbit_lite.services.transactions.deliveries import BroadcastFailed as BroadcastFailed
+    from orbit_lite.services.transactions.deliveries import BroadcastResult as BroadcastResult
+    from orbit_lite.services.transactions.deliveries import Delivery as Delivery
     from orbit_lite.services.transactions.participation import TransactionPeers as TransactionPeers
     from orbit_lite.services.transactions.participation import TransactionPeerService as TransactionPeerService
-    from orbit_lite.services.transactions.sender import BroadcastResult as BroadcastResult
-    from orbit_lite.services.transactions.sender import Delivery as Delivery
     from orbit_lite.services.transactions.sender import GrpcTransactionMessageSender as GrpcTransactionMessageSender
     from orbit_lite.services.transactions.service import OrbitTransactionService as OrbitTransactionService
 
@@ -74,7 +75,8 @@ _lazy.offer(
         "orbit_lite.services.reflection_client": "ReflectionClient",
         "orbit_lite.services.transactions.coordination": "TransactionsService",
         "orbit_lite.services.transactions.participation": "TransactionPeers TransactionPeerService",
-        "orbit_lite.services.transactions.sender": "BroadcastResult Delivery GrpcTransactionMessageSender",
+        "orbit_lite.services.transactions.deliveries": "BroadcastFailed BroadcastResult Delivery",
+        "orbit_lite.services.transactions.sender": "GrpcTransactionMessageSender",
         "orbit_lite.services.transactions.service": "OrbitTransactionService",
     },
 )

@@ -4,10 +4,12 @@ A coordinator that is told NO sends no Abort, so its participant would keep a re
 """
 
 import asyncio
+import pickle
 from contextlib import AsyncExitStack
 from functools import partial
 
 import grpclib.client
+import grpclib.server
 import pytest
 
 from orbit_lite import AddressableReference, GrpcTransactionMessageSender, NodeId, Server, TransactionId
@@ -19,6 +21,7 @@ from orbit_lite.errors import (
     DrainingError,
     Executed,
     InvocationFailed,
+    NetworkError,
     OrbitError,
     StateUnknown,
     TimeoutError,
@@ -26,10 +29,11 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import Commit
 from orbit_lite.raft import ProposalLost
-from orbit_lite.rpc import PermissionDenied, TransportConfig, current_call
-from orbit_lite.services import OrbitTransactionService
+from orbit_lite.rpc import NotFound, PermissionDenied, TransportConfig, current_call
+from orbit_lite.services import BroadcastFailed, OrbitTransactionService
 from orbit_lite.services.transactions.service import MAX_TARGETS
 from orbit_proto.orbit.transactions import BroadcastMessageRequest, TransactionMessageRequest, TransactionServiceStub
+from tests.services.transactions.broadcasts import missed
 
 NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
 ME = NodeId("coordinator")
@@ -44,9 +48,9 @@ class Bank(AsyncExitStack):
         super().__init__()
         self.port = port
 
-    async def start(self, work):
+    async def start(self, work, **options):
         self.work = work
-        service = OrbitTransactionService(NodeId("bank"))
+        service = OrbitTransactionService(NodeId("bank"), **options)
         service.set_default_handler(self)
         self.server = await self.enter_async_context(Server([service]))
         await self.server.start("127.0.0.1", self.port)
@@ -91,7 +95,7 @@ async def send(sender):
 
 
 async def broadcast(sender):
-    (delivery,) = (await sender.broadcast_message([ALICE], COMMIT)).failed
+    (delivery,) = (await missed(sender.broadcast_message([ALICE], COMMIT))).failed
     return delivery.error
 
 
@@ -125,12 +129,19 @@ async def test_a_handlers_error_never_says_no_also_when_it_is_repeated(bank, del
 
 @pytest.mark.parametrize(
     ("raised", "kind"),
-    [(ClusterError, ClusterError), (DrainingError, ClusterError), (AddressableNotFound, AddressableNotFound)],
+    [
+        (ClusterError, ClusterError),
+        (DrainingError, ClusterError),
+        (AddressableNotFound, AddressableNotFound),
+        (NetworkError, NetworkError),
+        (InvocationFailed, InvocationFailed),
+        (NotFound, OrbitError),
+    ],
 )
 @pytest.mark.parametrize("deliver", [send, broadcast])
 async def test_a_refusal_says_no_also_when_it_is_repeated(bank, deliver, raised, kind):
     await bank.start(refusing(raised))
-    sender = await bank.sender()
+    sender = await bank.sender(TransportConfig(retry_backoff_initial=0))
     for _ in range(2):
         error = await deliver(sender)
         assert (type(error), error.executed) == (kind, NO)
@@ -149,7 +160,7 @@ async def test_each_target_of_a_broadcast_has_its_own_outcome(bank, count):
 
     await bank.start(work)
     targets = [AddressableReference.of("Account", number) for number in range(count)]
-    result = await (await bank.sender()).broadcast_message(targets, COMMIT)
+    result = await missed((await bank.sender()).broadcast_message(targets, COMMIT))
     told = [delivery.error and delivery.error.executed for delivery in result.deliveries]
     assert told == [outcomes[number % 3] for number in range(count)]
 
@@ -191,7 +202,7 @@ async def test_a_broadcast_that_is_repeated_for_one_target_keeps_the_no_of_anoth
 
     await bank.start(work)
     sender = await bank.sender(TransportConfig(attempt_timeout=10))
-    result = await sender.broadcast_message([ALICE, BOB], COMMIT)
+    result = await missed(sender.broadcast_message([ALICE, BOB], COMMIT))
     assert [(type(one.error), one.error.executed) for one in result.failed] == [
         (ClusterError, MAYBE),
         (ClusterError, NO),
@@ -208,3 +219,82 @@ async def test_another_librarys_sender_gets_the_text_of_orbit_rs(bank):
         answers = await stub.broadcast_transaction_message(BroadcastMessageRequest(sender, targets, message))
     assert answer.error_message == "Cluster error: the majority is away"
     assert answers.errors == ["Account:bob: Cluster error: the majority is away"]
+
+
+@pytest.mark.parametrize(
+    ("text", "executed"), [("Account:alice", NO), ("Courier:north", MAYBE)], ids=["the target", "another actor"]
+)
+@pytest.mark.parametrize("deliver", [send, broadcast])
+async def test_a_peer_that_sends_only_text_is_believed_only_that_it_lacks_the_target(bank, deliver, text, executed):
+    """Orbit-RS answers in the same way."""
+
+    async def work(target):
+        raise AddressableNotFound(text)
+
+    bank.work, service = work, OrbitTransactionService(NodeId("bank"))
+    service.set_default_handler(bank)
+    server = grpclib.server.Server([service])
+    await server.start("127.0.0.1", bank.port)
+    bank.push_async_callback(server.wait_closed)
+    bank.callback(server.close)
+    error = await deliver(await bank.sender())
+    assert (type(error), error.executed) == (AddressableNotFound, executed)
+
+
+@pytest.mark.parametrize("deliver", [send, broadcast])
+async def test_a_message_that_is_not_admitted_has_not_run(bank, deliver):
+    await bank.start(raising(ProposalLost), admit=lambda sender, message: False)
+    error = await deliver(await bank.sender())
+    assert (type(error), error.executed) == (PermissionDenied, NO)
+
+
+async def test_a_target_that_refuses_with_a_timeout_does_not_speak_for_the_others(bank):
+    async def work(target):
+        if target == ALICE:
+            raise current_call().refuse(TimeoutError("no lock in time"))
+
+    await bank.start(work)
+    sender = await bank.sender(TransportConfig(attempt_timeout=10, retry_backoff_initial=0.2))
+    failure = asyncio.create_task(missed(sender.broadcast_message([ALICE, BOB], COMMIT)))
+    while not (await sender.get_stats()).total_requests:  # noqa: ASYNC110  # an answer has no event
+        await asyncio.sleep(0.001)
+    await bank.server.drain(10)
+    bank.server.close()
+    bob = (await failure).deliveries[1]
+    assert bob.is_delivered or bob.error.executed is not NO
+
+
+# ---------------------------------------------------------------- a broadcast that misses a target
+
+
+@pytest.mark.parametrize(
+    ("works", "executed"),
+    [
+        ((refusing(ClusterError), refusing(ClusterError)), NO),
+        ((refusing(ClusterError), raising(ClusterError)), MAYBE),
+        ((refusing(ClusterError), None), MAYBE),
+        ((None, refusing(ClusterError)), MAYBE),
+    ],
+    ids=["both refuse", "one fails", "the second accepts", "the first accepts"],
+)
+async def test_a_broadcast_that_misses_a_target_raises_with_its_result(bank, works, executed):
+    async def work(target):
+        if (of_target := works[target == BOB]) is not None:
+            await of_target(target)
+
+    await bank.start(work)
+    with pytest.raises(BroadcastFailed, match=r"missed \d of 2 targets") as raised:
+        await (await bank.sender()).broadcast_message([ALICE, BOB], COMMIT)
+    for error in raised.value, pickle.loads(pickle.dumps(raised.value)):  # noqa: S301
+        assert isinstance(error, ClusterError)
+        assert error.executed is executed
+        assert [one.is_delivered for one in error.result.deliveries] == [one is None for one in works]
+        assert error.result.failed[0].error.executed is NO
+
+
+async def test_a_broadcast_that_reaches_nobody_raises_a_network_error(bank):
+    sender = await bank.sender(TransportConfig(retry_attempts=0))
+    with pytest.raises(NetworkError) as raised:
+        await sender.broadcast_message([ALICE, BOB], COMMIT)
+    assert raised.value.executed is NO
+    assert [one.target for one in raised.value.result.failed] == [ALICE, BOB]

@@ -106,6 +106,9 @@ class Scene(AsyncExitStack):
         """Return a channel to a new server whose method NOTIFY awaits `work()`."""
         return await self.channel(await self.serve(Service(work, NOTIFY), **options))
 
+    def listening_socket(self):
+        return self.enter_context(socket.create_server(("127.0.0.1", 0)))
+
     def closed_port(self):
         """Return the URL of a port that refuses connections."""
         bound = self.enter_context(socket.socket())

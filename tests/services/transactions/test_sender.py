@@ -50,6 +50,7 @@ from orbit_proto.orbit.transactions import (
     TransactionMessageResponse,
     TransactionServiceBase,
 )
+from tests.services.transactions.broadcasts import missed, outcome_of
 
 SELF = NodeId("n0")
 CONFIG = TransportConfig(retry_attempts=2, retry_backoff_initial=0.0)
@@ -318,7 +319,7 @@ async def test_the_time_limit_holds_while_a_target_is_resolved(
     with pytest.raises(TimeoutError, match="was not resolved in time") as caught:
         await sender.send_message(A, MESSAGE, timeout=0.01)
     assert caught.value.executed is Executed.NO
-    (delivery,) = (await sender.broadcast_message([A], MESSAGE, timeout=0.01)).deliveries
+    (delivery,) = (await missed(sender.broadcast_message([A], MESSAGE, timeout=0.01))).deliveries
     assert isinstance(delivery.error, TimeoutError)
     assert delivery.error.executed is Executed.NO
 
@@ -376,7 +377,7 @@ async def test_a_failure_at_one_node_does_not_affect_the_others(
     await host("n2", lambda request: InvalidArgument("who are you"), wrong)
     directory.hosts |= {B: NodeId("dead"), lost: NodeId("nowhere")}
     directory.urls[NodeId("dead")] = url(dead)
-    result = await sender.broadcast_message([B, A, lost, unknown, wrong], MESSAGE)
+    result = await missed(sender.broadcast_message([B, A, lost, unknown, wrong], MESSAGE))
     assert [(delivery.node, type(delivery.error)) for delivery in result.deliveries] == [
         (NodeId("dead"), ConnectError),
         (NodeId("n1"), type(None)),
@@ -402,7 +403,7 @@ async def test_the_service_and_the_sender_agree_on_who_failed(directory: Directo
     targets.append(AddressableReference.of("Nobody", "x"))
     directory.hosts = dict.fromkeys(targets, NodeId("n1"))
     async with GrpcTransactionMessageSender(SELF, directory) as sender:
-        result = await sender.broadcast_message(targets, MESSAGE)
+        result = await missed(sender.broadcast_message(targets, MESSAGE))
     refused, nobody = result.failed
     assert (refused.target, nobody.target) == (targets[1], targets[4])
     assert isinstance(refused.error, InvocationFailed)
@@ -427,7 +428,7 @@ async def test_exactly_the_targets_that_failed_have_errors_whatever_their_names(
     def accounted_for(outcomes: dict[AddressableReference, bool]) -> None:
         directory.hosts = dict.fromkeys(outcomes, NodeId("n1"))
         peer.answer = failing(*(f"{target}: Invocation failed: no" for target, fine in outcomes.items() if not fine))
-        broadcast = sender.broadcast_message(list(outcomes), MESSAGE)
+        broadcast = outcome_of(sender.broadcast_message(list(outcomes), MESSAGE))
         result = asyncio.run_coroutine_threadsafe(broadcast, loop).result(10)
         for delivery in result.deliveries:
             same = {fine for target, fine in outcomes.items() if str(target) == str(delivery.target)}
@@ -461,7 +462,7 @@ async def test_failures_without_names_leave_every_unnamed_target_in_doubt(
     unsure: set[AddressableReference],
 ) -> None:
     await host("n1", lambda request: answer, A, B, C)
-    result = await sender.broadcast_message([A, B, C], MESSAGE)
+    result = await outcome_of(sender.broadcast_message([A, B, C], MESSAGE))
     doubtful = [
         delivery for delivery in result.failed if delivery.error and "did not say which" in delivery.error.message
     ]
@@ -548,6 +549,6 @@ async def test_a_target_that_times_out_in_the_last_attempt_fails_alone(
         request_timeout=1000, attempt_timeout=attempt_timeout, retry_attempts=2, retry_backoff_initial=0.0
     )
     async with GrpcTransactionMessageSender(SELF, directory, config) as sender:
-        result = await sender.broadcast_message([A, B], MESSAGE)
+        result = await missed(sender.broadcast_message([A, B], MESSAGE))
     assert [delivery.target for delivery in result.failed] == [B]
     assert len(peer.requests) == attempts
