@@ -348,8 +348,8 @@ class Connection:
         if code in _CONFLICTS:
             return Conflict(message)
         if code.startswith(_MISCONFIGURED) or (is_login and _is_lasting(cause, code, text)):
-            return ConfigurationError(message, _executed=Executed.NO)
-        return StateUnavailable(message, _executed=Executed.NO if code.startswith(_ROLLED_BACK) else Executed.MAYBE)
+            return ConfigurationError(message, executed=Executed.NO)
+        return StateUnavailable(message, executed=Executed.NO if code.startswith(_ROLLED_BACK) else Executed.MAYBE)
 
     def _fail(self, problem: OrbitError) -> None:
         self.failure = problem

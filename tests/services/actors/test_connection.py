@@ -448,6 +448,7 @@ async def test_a_peer_that_vanishes_in_mid_stream_leaves_nothing_running(serve: 
             await call.send_message(MessageConverter.to_proto(Message(message_id, invocation(method))))
         await until(lambda: len(gates.gates) == 2)
         channel.close()
+        await call.cancel()
     await channel.wait_closed()
     await until(lambda: server.in_flight == 0)
     assert sorted(gates.cancelled) == ["a", "b"]
