@@ -61,16 +61,18 @@ async def writes_in(store, folder, **options):
     return tally.count
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0)], ids=["leader first", "leader last"])
 @virtual_time
-async def test_a_clean_stop_leaves_a_store_whose_backup_has_every_write(new_store, tmp_path, role):
+async def test_a_clean_stop_leaves_a_store_whose_backup_has_every_write(new_store, tmp_path, order):
     async with cluster(new_store) as (_, nodes):
-        node = nodes[role == "follower"]
-        if role == "follower":
-            await asyncio.sleep(1)
-        await node.stop()
+        await asyncio.sleep(1)
+        for place in order:
+            await nodes[place].stop()
 
-        assert await writes_in(node.store, tmp_path) == WRITES
+        for node in nodes:
+            folder = tmp_path / f"backup of {node.node_id.key}"
+            folder.mkdir()
+            assert await writes_in(node.store, folder) == WRITES
 
 
 @pytest.mark.parametrize("end", ["runs", "stops", "crashes"])
