@@ -63,6 +63,7 @@ class HoldingJournal(Journal):
         is_in_doubt: Takes the transaction's name. Returns whether the actor is still waiting, according to that log.
         catch_up: Waits until this node is up to date with that log. Pass None if actors' records are written to the
             same log. Activating an actor then writes to that log, which already brings the node up to date.
+        is_orphaned: Takes the transaction's name. Returns whether only a cluster that no longer runs knows it.
     """
 
     def __init__(
@@ -70,9 +71,11 @@ class HoldingJournal(Journal):
         *args: Any,
         is_in_doubt: Callable[[str], bool],
         catch_up: Callable[[], Awaitable[None]] | None = None,
+        is_orphaned: Callable[[str], bool] = lambda _: False,
         **options: Any,
     ) -> None:
         super().__init__(*args, **options)
+        self._is_orphaned = is_orphaned
         self._is_in_doubt = is_in_doubt
         self._catch_up = catch_up
         #: Transactions whose operations an actor refused, so that it has nothing to undo.
@@ -95,6 +98,19 @@ class HoldingJournal(Journal):
                 await self._end(actor, claimed, prepared, is_commit=False)
             await self._wait(actor, claimed, prepared.transaction)
 
+    async def drop_orphan(self, actor: AddressableReference) -> bool:
+        """Abort the actor's prepared changes if no running node knows their transaction. Return whether it had any."""
+        record = await self._store.read(lambda state: state.record(actor_to_text(actor)))
+        prepared = None if record is None else prepared_state(record[2])
+        if prepared is None:
+            return False
+        if self._catch_up is not None:
+            await self._catch_up()
+        if not self._is_orphaned(prepared.transaction):
+            return False
+        await self.release(actor, prepared.transaction, is_commit=False)
+        return True
+
     async def _wait(self, actor: AddressableReference, claimed: Life, transaction: str) -> None:
         """Wait until the actor no longer awaits the outcome of the two-phase commit `transaction`.
 
@@ -102,10 +118,18 @@ class HoldingJournal(Journal):
         since.
         """
         name, pause = actor_to_text(actor), _LOOK
+        has_warned = False
         while self._is_in_doubt(transaction):
             record = await self._store.read(lambda state: state.record(name))
             if record is None or record[1] != claimed.version:
                 return
+            if not has_warned and pause == _LONGEST_LOOK and self._is_orphaned(transaction):
+                has_warned = True
+                _log.warning(
+                    "%s waits for a two-phase commit that a node of another cluster has prepared. Start that node "
+                    "again. If it is lost, `orbit-lite actors set --replace` drops the prepared change",
+                    quote(str(actor)),
+                )
             await asyncio.sleep(pause)
             pause = min(2 * pause, _LONGEST_LOOK)
 

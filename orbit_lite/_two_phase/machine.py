@@ -72,6 +72,7 @@ class DecisionMachine:
         self._closed: dict[Branch, Close] = {}  # oldest first
         self._forgotten: dict[NodeId, int] = {}  # coordinator → when it began the latest forgotten transaction
         self._in_doubt: set[str] = set()  # the branches in _held, as `branch_name` calls them
+        self._finished: set[str] = set()  # likewise for _closed
         self._members: dict[str, dict[AddressableReference, None]] = {}  # transaction → participants, held or closed
         self._resolved: dict[str, Resolution] = {}  # oldest first
 
@@ -102,6 +103,10 @@ class DecisionMachine:
             branch: The `branch_name` of the participant and its transaction.
         """
         return branch in self._in_doubt
+
+    def has_finished(self, branch: str) -> bool:
+        """Return whether a participant of this cluster is known to have committed or aborted; see `is_in_doubt`."""
+        return branch in self._finished
 
     def held_in(self, transaction: str) -> list[Hold]:
         """Return the participants of this cluster that wait for the outcome of one transaction."""
@@ -272,8 +277,10 @@ class DecisionMachine:
         elif self.branch(entry.transaction, entry.participant) is BranchState.FORGOTTEN:
             return entry
         closed = self._closed.setdefault(branch, entry)
+        self._finished.add(branch_name(*branch))
         self._members.setdefault(branch[0], {})[entry.participant] = None
         for old in _trim(self._closed, self._max_finished):
+            self._finished.discard(branch_name(old.transaction.id, old.participant))
             members = self._members[old.transaction.id]
             del members[old.participant]
             if not members:
@@ -326,6 +333,7 @@ class DecisionMachine:
         self._bytes = sum(len(encode(entry)) for entry in self._held.values())
         self._in_doubt = {branch_name(*branch) for branch in self._held}
         self._closed = {(entry.transaction.id, entry.participant): entry for entry in rows("closed", Close)}
+        self._finished = {branch_name(*branch) for branch in self._closed}
         self._forgotten = {NodeId.parse(text): int(latest) for text, latest in document["forgotten"]}
         self._resolved = {entry.id: entry for entry in rows("resolved", Resolution)}
         for id, participant in (*self._held, *self._closed):

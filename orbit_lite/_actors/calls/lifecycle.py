@@ -15,6 +15,7 @@ from weakref import proxy
 
 from orbit_lite._actors.call import ActorCall, Stage, current_call
 from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.calls.freshness import RecordChecks
 from orbit_lite._actors.calls.outages import note_failure
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.mailbox import MailboxState
@@ -62,11 +63,13 @@ class Lifecycle:
 
     Attributes:
         is_outdated: an operator is about to change the actor's saved data, so the actor must be loaded again.
+        checked_period: the `Database.sole_period` in which the actor was last known to agree with its record.
     """
 
     __slots__ = (
         "_activation",
         "_cell",
+        "_checks",
         "_deactivation",
         "_fate",
         "_gone",
@@ -76,6 +79,7 @@ class Lifecycle:
         "_refusal",
         "_shared",
         "_type",
+        "checked_period",
         "is_outdated",
     )
 
@@ -86,6 +90,8 @@ class Lifecycle:
         self._shared = cell.shared
         self._fate = Fate.STAYS
         self.is_outdated = False
+        self.checked_period = 0
+        self._checks: RecordChecks | None = None
         self._is_permanent = self._type.idle_timeout(self._shared.config) is None
         self._activation: asyncio.Task[None] | None = None
         self._deactivation: asyncio.Task[None] | None = None
@@ -217,8 +223,10 @@ class Lifecycle:
         while True:
             self.is_outdated = False
             try:
-                if database is not None and database.has_strangers:
-                    await self._shared.hooks.wait_for_strangers(self._cell, database)
+                if database is not None:
+                    self.checked_period = database.sole_period
+                    if database.has_strangers:
+                        await self._shared.hooks.wait_for_strangers(self._cell, database)
                 claimed = await records.claim(self._cell.reference)
             except OrbitError:
                 if not self._must_stay():
@@ -312,11 +320,11 @@ class Lifecycle:
             self.is_outdated = True
             self._cell.durable.turns.commits.lose("an operator changes its saved data")
 
-    async def check_record(self) -> None:
+    async def check_record(self, *, needs_claim: bool = True) -> None:
         """Compare the actor in memory with its record in the store, and end the activation if the two disagree.
 
         They disagree if the record lacks a commit that this activation has made, or if a later activation has taken
-        the record over.
+        the record over. Without `needs_claim`, the latter counts only once that activation has changed the record.
         """
         if self._mailbox.state is MailboxState.CLOSED:
             return
@@ -324,7 +332,43 @@ class Lifecycle:
         if durable is None:
             self.is_outdated = True  # the answer to its claim may be on its way
         else:
-            await durable.turns.commits.check_record()
+            await durable.turns.commits.check_record(needs_claim=needs_claim)
+
+    async def check_before(self, call: ActorCall, period: int) -> None:
+        """Before a call enters the mailbox, end the activation if a node of another cluster has made it outdated.
+
+        Args:
+            period: the present `Database.sole_period`.
+
+        Raises:
+            Moved: the cell has closed, so the call needs a new one.
+            OrbitError: the call has ended meanwhile, as by its time limit.
+        """
+        durable = self._cell.durable
+        if durable is None and not (self._checks and self._checks.waiting):
+            return  # the activation reads the record
+        # A read of an unchanged state leaves the record to the other node, which may be running a method.
+        method = self._type.methods.get(call.method)
+        is_reading = method is not None and method.is_read_only and call.transaction is None
+        has_rows = durable is not None and bool(durable.turns.activation.buffer.names())
+        needs_claim = period > 0 or has_rows or not is_reading
+
+        async def check() -> None:
+            if self._mailbox.state is not MailboxState.CLOSED and self._cell.durable is not None:
+                await self.check_record(needs_claim=needs_claim)
+
+        checks = self._checks = self._checks or RecordChecks()
+        call.enter(call.stage)  # so that its time limit ends the wait
+        try:
+            await checks.wait(check, needs_claim=needs_claim)
+        except asyncio.CancelledError as error:
+            if call.was_cut() and call.ending is not None:
+                raise call.ending from error
+            raise
+        if not checks.waiting:  # else new calls would overtake those that wait
+            self.checked_period = period
+        if self._mailbox.state is MailboxState.CLOSED:
+            raise Moved(f"{quote(str(call.reference))} has left meanwhile")
 
     def move(self) -> None:
         """Deactivate the actor once its running call or transaction has ended, so that it can move to another node.

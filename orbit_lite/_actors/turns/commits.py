@@ -161,11 +161,14 @@ class Commits:
             self.is_alive = False
             self._host.on_lost(reason)
 
-    async def check_record(self) -> None:
+    async def check_record(self, *, needs_claim: bool = True) -> None:
         """Read the actor's record from the store, and end this activation if the record is not as it has saved it.
 
         That is so if the record lacks one of this activation's commits, or if a later activation has taken ownership of
         the record. During an outage of the store, the read is retried until it succeeds.
+
+        Args:
+            needs_claim: if false, this activation goes on until the later one has changed the record.
         """
         activation = self._activation
         while self.is_alive:
@@ -178,7 +181,8 @@ class Commits:
                 continue
             [record] = cast(ActorPage, page).actors
             is_claimed = record.version > 0 and record.epoch != activation.epoch
-            if record.version < version or is_claimed:
+            is_same = record.version == activation.version and record.state == activation.saved
+            if record.version < version or (is_claimed and (needs_claim or not is_same)):
                 self.lose("its record is no longer the one that it has saved")
             return
 

@@ -16,6 +16,7 @@ from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node
 from orbit_lite._store.prepared import committed_state
+from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite._values.base import ARGUMENT, STATE, Run, refused
 from orbit_lite._values.fields import fields_of
 from orbit_lite._values.plain import Misfit
@@ -85,6 +86,8 @@ class RepairService(lite.RepairBase):
 
         tried = await edits()  # a mistake must not disturb the actor
         if not asked.dry_run:
+            if asked.replace and isinstance(self._journal, HoldingJournal) and await self._journal.drop_orphan(actor):
+                asked = replace(asked, if_version=None)  # it was checked above
             action = f"set {actor}: {'the whole state' if asked.replace else ', '.join(given)}"
             async with self._editor.session(operator_of_call(asked.user), action) as session:
                 await session.commit(tried, revise=edits)
@@ -120,8 +123,8 @@ class RepairService(lite.RepairBase):
     async def rename_type(self, rename_type_request: lite.RenameTypeRequest) -> AsyncIterator[lite.RepairProgress]:
         self._check_caller("change saved data")
         asked = rename_type_request
-        if asked.new_name in OWN_TYPES:
-            raise ParseError(f"the name {asked.new_name} is taken by records of the nodes")
+        if taken := OWN_TYPES & {asked.old_name, asked.new_name}:
+            raise ParseError(f"the name {min(taken)} is taken by records of the nodes")
         from orbit_lite._admin.data.renaming import Rename  # noqa: PLC0415  (most nodes never need it)
 
         rename = Rename(self._node, self._editor, asked.old_name, asked.new_name)

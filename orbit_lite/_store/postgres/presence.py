@@ -8,6 +8,9 @@ cluster of the oldest node takes its calls over.
 A run's recovery (the scheduled call that restarts a lost run) also tells which node executes the run. A stranger that
 replaces the recovery keeps its owner.
 
+A node answers from memory only while it sees no stranger. So a new node that finds strangers writes nothing until they
+have had time to see its row.
+
 None of this needs a table or a column of its own, so it needs no privilege, and earlier releases ignore it. A node's
 row is in the table `journals`, and expires as the other rows there do. A call's owner is encoded in its column `entry`,
 which otherwise only has to change with each write.
@@ -161,6 +164,9 @@ class Presence:
         self.has_looked = False
         #: Counts the strangers that have gone.
         self.departures = 0
+        #: The number of the present period without strangers, or 0. One may have come and gone between two periods.
+        self.sole_period = 0
+        self._periods = 0
         self._place = place
         self._row: _Node | None = None
         self._strangers: dict[int, _Node] = {}
@@ -178,6 +184,11 @@ class Presence:
     def has_row(self) -> bool:
         """Whether this node has ever renewed the database row that shows that it is alive."""
         return self._row is not None
+
+    @property
+    def notice(self) -> float:
+        """The seconds that the known strangers need to see a new row of this node."""
+        return _MAX_GAP if self._strangers else 0.0
 
     def is_left_to_stranger(self, schedule: str) -> bool:
         """Return whether this node must leave it to another cluster to start the workflow runs of this schedule.
@@ -258,6 +269,11 @@ class Presence:
             self._report(strangers)
         self.departures += len(self._strangers.keys() - strangers.keys() - self.members)
         self._strangers = strangers
+        if strangers:
+            self.sole_period = 0
+        elif not self.sole_period:
+            self._periods += 1
+            self.sole_period = self._periods
         candidates = [node for node in [*others, self._row] if node is not None and not node.profile.is_draining]
         self._leads = not candidates or min(node[:2] for node in candidates)[1] in self.members
         self.has_looked = True
@@ -270,6 +286,7 @@ class Presence:
         """
         if self._looked_at is not None and now - self._looked_at > _MAX_GAP:
             self._judges_from = now + _LIFETIME_MS / 1000
+            self.sole_period = 0
         self._looked_at = now
         if now >= self._judges_from:
             self.alive_ms = database_ms
@@ -287,8 +304,8 @@ class Presence:
             if earlier is not None and earlier.renewals != stranger.renewals and number not in self._reported:
                 self._reported.add(number)
                 _log.warning(
-                    "%s is also in use by %s, which is not in this node's cluster. Reads may return old states, and "
-                    "calls of one actor may have to wait or be repeated. Give all nodes the same --directory, which "
+                    "%s is also in use by %s, which is not in this node's cluster. Calls are slower, and "
+                    "those of one actor may have to wait or be refused. Give all nodes the same --directory, which "
                     "may be the URL of this database, or give each cluster its own --state",
                     self._place,
                     quote(stranger.profile.name),

@@ -170,6 +170,7 @@ class Proxy:
         if self.database is not None:
             self._tell_change("set_last_outage", round(self.database.last_outage, 1))
             self._tell_change("set_has_strangers", self.database.has_strangers)
+            self._tell_change("set_sole_period", self.database.sole_period)
 
     def _tell_change(self, name: str, value: float) -> None:
         if self._told.get(name) != value:

@@ -154,8 +154,9 @@ class RemoteDatabase:
     def __init__(self, link: Link) -> None:
         self.last_outage = -math.inf
         self.has_strangers = False
+        self.sole_period = 0
         self._link = link
-        link.serve(self.set_last_outage, self.set_has_strangers)
+        link.serve(self.set_last_outage, self.set_has_strangers, self.set_sole_period)
 
     def set_last_outage(self, moment: float) -> None:
         """Store the time of the database's last outage, as shard 0 reports it."""
@@ -164,6 +165,10 @@ class RemoteDatabase:
     def set_has_strangers(self, has_strangers: bool) -> None:
         """Record whether nodes of other clusters ("strangers") use the same database schema. Shard 0 calls this."""
         self.has_strangers = has_strangers
+
+    def set_sole_period(self, period: int) -> None:
+        """Store the number of the period in which only this cluster uses the schema, as shard 0 reports it."""
+        self.sole_period = period
 
     async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
         run_ids: Collection[str] = await self._link.ask("runs_of_strangers", actor)

@@ -13,9 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, workflow
-from orbit_lite.errors import CommitRefused
+from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, read_only, workflow
+from orbit_lite._two_phase.entries import Close, encode
+from orbit_lite._two_phase.participant import branch_name
+from orbit_lite.errors import ClusterError, CommitRefused, Executed, TimeoutError
+from orbit_lite.model import AddressableReference, TransactionId
+from orbit_lite.model.messages import PREPARE
+from orbit_lite.rpc import Channel
 from orbit_lite.testing.postgres import LocalPostgres
+from orbit_proto.orbit import lite
 from tests.store.postgres.faults import Link, hurry, until
 from tests.store.postgres.test_pooler import pooling
 
@@ -55,6 +61,10 @@ class Errand:
         return self.state.count
 
     async def count(self) -> int:
+        return self.state.count
+
+    @read_only
+    async def peek(self) -> int:
         return self.state.count
 
     async def work(self, name: str) -> str:
@@ -123,15 +133,124 @@ async def pair(database_url: str, caplog: pytest.LogCaptureFixture) -> AsyncIter
 
 
 @pytest.mark.slow
-async def test_old_reads_end_when_the_stranger_has_gone(pair: tuple[OrbitNode, OrbitNode]) -> None:
+@pytest.mark.gate
+async def test_no_call_answers_from_a_state_that_a_stranger_has_changed(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = (node.actor(Errand, "a") for node in pair)
+    count = 0
+    for read in new.peek, new.count, new.peek:
+        count += 2
+        assert (await new.note(), await old.note(), await read()) == (count - 1, count, count)
+    assert await old.note() == count + 1
+    assert await asyncio.gather(*(new.note() for _ in range(20))) == list(range(count + 2, count + 22))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["alone", "raft", "shards"])
+async def test_a_stranger_that_only_comes_to_write_is_noticed(
+    database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    def settings(name: str) -> dict[str, object]:
+        raft = {"data_dir": tmp_path / name, "new_cluster": True}
+        return {"alone": {}, "raft": raft, "shards": {"shards": 2, "shard_carrier": "thread"}}[kind]
+
+    monkeypatch.undo()  # nodes look for each other at their usual pace
+    async with node_with(database_url, **settings("old")) as old:
+        assert [await old.actor(Errand, key).note() for key in range(8)] == [1] * 8
+        async with node_with(database_url, **settings("new")) as new:
+            for key in range(8):
+                assert await new.actor(Errand, key).note() == 2
+            assert [await old.actor(Errand, key).peek() for key in range(4)] == [2] * 4
+        await until(lambda: old._wiring.storage.store.sole_period)
+        assert [await old.actor(Errand, key).peek() for key in range(4, 8)] == [2] * 4
+
+
+@pytest.mark.slow
+async def test_reads_do_not_take_an_actor_from_a_strangers_running_method(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = (node.actor(Errand, "a") for node in pair)
+    await new.note()
+    working = asyncio.create_task(old.work("a"))
+    await until(lambda: begun)
+    assert [await new.peek() for _ in range(3)] == [1] * 3
+    ended.add("a")
+    await working
+    assert (await new.peek(), begun) == (2, {"a": 1})
+
+
+@pytest.mark.slow
+async def test_a_subscriber_sees_a_strangers_change(pair: tuple[OrbitNode, OrbitNode]) -> None:
     old, new = pair
-    assert await new.actor(Errand, "a").note() == 1
-    assert await old.actor(Errand, "a").note() == 2
-    assert await new.actor(Errand, "a").count() == 1
-    await old.stop()
-    async with asyncio.timeout(45):
-        while await new.actor(Errand, "a").count() != 2:  # noqa: ASYNC110  # no event tells of it
-            await asyncio.sleep(0.05)
+    await new.actor(Errand, "a").note()
+    async with asyncio.timeout(45), new.watch(new.actor(Errand, "a").peek) as counts:
+        assert await anext(counts) == 1
+        await old.actor(Errand, "a").note()
+        assert await anext(counts) == 2
+
+
+@pytest.mark.slow
+async def test_a_call_beside_a_stranger_ends_by_its_timeout_in_an_outage(database_url: str) -> None:
+    async with Link(database_url) as link, node_with(database_url), node_with(link.url) as node:
+        await node.actor(Errand, "a").note()
+        link.cut()
+        with pytest.raises(TimeoutError) as timeout:
+            await node.actor(Errand, "a", timeout=0.5).peek()
+        assert timeout.value.executed is Executed.NO
+        link.mend()
+        assert await node.actor(Errand, "a").peek() == 1
+
+
+async def test_a_lone_node_reads_from_memory(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with node_with(database_url) as node:
+        await node.actor(Errand, "a").note()
+        monkeypatch.setattr(node._wiring.storage.store, "_pages", None)
+        assert await node.actor(Errand, "a").peek() == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outcome", ["commit", "operator"])
+async def test_a_change_that_a_stranger_has_prepared_outlasts_that_node(
+    database_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, outcome: str
+) -> None:
+    def bank(name: str) -> OrbitNode:
+        return node_with(database_url, node_id=name, data_dir=tmp_path / name, new_cluster=True)
+
+    async def assert_waits(node: OrbitNode) -> None:
+        with pytest.raises(TimeoutError):
+            await node.actor(Errand, "a", timeout=1).count()
+
+    errand = AddressableReference.of("Errand", "a")
+    async with bank("old") as old, bank("new") as new:
+        await new.actor(Errand, "b").note()
+        await old.actor(Errand, "a").note()
+        await old.actors.invoke(errand, PREPARE, ["branch", [["note", None]]])
+        await assert_waits(new)
+        await old.stop()
+        await until(lambda: new._wiring.storage.store.sole_period)
+        await assert_waits(new)
+        await until(lambda: "Start that node again" in caplog.text)
+        if outcome == "commit":
+            async with bank("old") as again:
+                await again.actor(Errand, "b").note()
+                await again._wiring.records.release(errand, "branch", is_commit=True)
+        else:
+            async with Channel.from_url(new.url) as channel:
+                request = lite.SetStateRequest("Errand:s:a", '{"count": 2}')
+                with pytest.raises(ClusterError, match="waits for a transaction"):
+                    await lite.RepairStub(channel).set_state(request)
+                request.replace = True
+                await lite.RepairStub(channel).set_state(request)
+        assert await new.actor(Errand, "a").count() == 2
+
+
+async def test_a_change_that_was_prepared_after_its_own_transaction_is_dropped(
+    database_url: str, tmp_path: Path
+) -> None:
+    errand = AddressableReference.of("Errand", "a")
+    async with node_with(database_url, data_dir=tmp_path, new_cluster=True) as node:
+        await node.actor(Errand, "a").note()
+        transaction = TransactionId.new(node.node_id)
+        node._wiring.raft.decisions.apply(0, encode(Close(transaction, errand, is_commit=False)))
+        await node.actors.invoke(errand, PREPARE, [branch_name(transaction.id, errand), [["note", None]]])
+        assert await node.actor(Errand, "a").count() == 1
 
 
 @pytest.mark.slow
