@@ -432,6 +432,16 @@ def test_a_mark_outside_the_state_is_not_ignored():
     assert MemoryNode(actors=[actor_with(list[Sale])])
 
 
+def test_unique_in_the_items_of_a_collection_is_refused_unless_they_are_an_actors_state():
+    user = make_dataclass("User", [("mail", Annotated[str | None, Unique], field(default=None))])
+    team = actor("Team")(type("Team", (), {"__annotations__": {"users": DurableList[user]}}))
+    with pytest.raises(ConfigurationError, match=r"Team\.users: .* could repeat a value"):
+        MemoryNode(actors=[team])
+    actor("User")(type("UserActor", (), {"__annotations__": {"state": user}}))
+    with pytest.warns(UserWarning, match="no effect on its items"):
+        MemoryNode(actors=[team])
+
+
 # ---------------------------------------------------------------- over the network
 
 
