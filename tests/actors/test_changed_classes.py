@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import DurableList, Indexed, OrbitClient, OrbitError, OrbitNode, actor, workflow
 from orbit_lite._actors import state
+from orbit_lite._actors.layouts import Layout
 from orbit_lite._actors.reference import _log_doubt
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.exporting import kept_answers
@@ -140,6 +141,7 @@ async def deploy(change, *, has_stamps=True, is_warning=False, resumes=False):
     old, owner = release(one, one | (change.before or one), change.had, change.old, seen)
     async with MemoryNode(actors=[old, owner]) as node:
         with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Layout, "is_empty", True)  # with a saved layout, a rename would refuse the whole type
             if not has_stamps:  # as release 0.2.0
                 patch.setattr(Form, "stamp", lambda _: "")
                 patch.setattr(state, "with_stamp", lambda data, _: data)
@@ -350,9 +352,11 @@ async def test_an_index_follows_the_upgrades_that_another_type_declares():
 
     async with MemoryNode(actors=types("euros")) as node:
         await node.actor("Till", "a").invoke("sell")
-        for cents, upgrades in [(0, ()), (500, [renaming("euros", "cents")])]:
-            await node.restart(actors=types("cents", *upgrades))
-            assert await node.find("Till", cents=cents).count() == 1
+        await node.restart(actors=types("cents"))
+        with pytest.raises(OrbitError, match="removes"):
+            await node.find("Till", cents=0).count()
+        await node.restart(actors=types("cents", renaming("euros", "cents")))
+        assert await node.find("Till", cents=500).count() == 1
 
     async with MemoryNode(actors=types("euros")) as node:
         await node.actor("Till", "a").invoke("sell")

@@ -15,6 +15,7 @@ from orbit_lite._actors.state import StateCodec, state_type
 from orbit_lite._admin.data.repair import with_fields
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import form_of
+from orbit_lite.errors import ClusterError
 from orbit_lite.testing import MemoryNode
 from tests.actors.test_changed_classes import PLACES, REFUSED, Change, deploy, findings_of, renaming
 
@@ -86,7 +87,7 @@ async def test_rename_a_field_with_an_upgrade(make):
     assert await deploy(change) == (everywhere(new), set())
 
 
-async def test_rename_a_field_without_an_upgrade(make):
+async def test_rename_a_field_without_an_upgrade_or_a_saved_layout(make):
     new = make(cents=INT)()
     seen, reported = await deploy(Change(make(euros=INT)(euros=5), new))
     assert (seen, reported) == (everywhere(REFUSED, state=new, item=new), PLACES.keys())
@@ -160,7 +161,8 @@ async def test_move_a_list_from_the_state_to_a_collection(make):
         await node.actor(Before, "a").say()
         [finding] = await findings_of(node, [After])
         await node.restart(actors=[After])
-        assert await node.actor(After, "a").read() == []
+        with pytest.raises(ClusterError, match=r"removes `state\.lines`"):
+            await node.actor(After, "a").read()
     assert "the collection `lines` would lack the items" in finding.problem
 
 

@@ -157,8 +157,8 @@ async def test_an_actor_that_was_only_read_leaves_nothing(tmp_path: Path) -> Non
         for key in range(5):
             await node.actor(Account, str(key)).credit(0)
         records: Any = node._wiring.raft.records
-        assert len(records.state.recent.records) == 6
+        assert len(records.state.recent.records) == 7
         await node.actors.leave(5.0)
         await node.actor(Account, "rich").credit(1)
         there = [actor for actor, record in records.state.recent.records.items() if record is not None]
-        assert there == ["DurableAccount:s:rich"]
+        assert there == ["$layouts:s:DurableAccount", "DurableAccount:s:rich"]

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import ActorCall, Stage
+from orbit_lite._actors.calls.deploys import Deploys
 from orbit_lite._actors.calls.in_flight import CALL_SIZE, InFlight
 from orbit_lite._actors.calls.lifecycle import Lifecycle
 from orbit_lite._actors.calls.outages import Database
@@ -104,6 +105,8 @@ class Surroundings:
     hooks: Hooks
     #: None unless the records are in a database. The node sets it before it starts.
     database: Database | None = None
+    #: Refuses the classes that do not fit the saved data. The node sets it before it starts.
+    deploys: Deploys | None = None
 
     @property
     def max_accepted(self) -> int:

@@ -151,9 +151,11 @@ class Lifecycle:
         """Return the actor's saved record if this node has loaded it ahead of the activation, or else None.
 
         A node may claim the record (load it and become its only writer) while the actor is still being placed on the
-        node. The result is also None if that copy is outdated, or if the actor's type has indexes.
+        node. The result is also None if that copy is outdated, or if the actor's type has indexes or is unchecked.
         """
         if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
+            return None
+        if self._shared.deploys is not None and not self._shared.deploys.allows(self._type.name):
             return None
         return self._shared.ownership.take_claim(self._cell.reference)
 
@@ -223,6 +225,8 @@ class Lifecycle:
         while True:
             self.is_outdated = False
             try:
+                if self._shared.deploys is not None:
+                    await self._shared.deploys.check(self._type.name)
                 if database is not None:
                     self.checked_period = database.sole_period
                     if database.has_strangers:

@@ -50,6 +50,7 @@ class Queries:
         forward: sends a request to a node that hosts the type, with a timeout in seconds, and returns the answer.
         free_if_stale: gets an actor for which a query waits, and its two-phase commit. It frees the actor if that
             transaction has ended. None on a node or shard that does not have the log of those transactions.
+        check_class: gets the name of a hosted type, and raises OrbitError if its class does not fit the saved data.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Queries:
         self._readers = readers
         self.forward: Callable[[Search | ListIndexes, float], Awaitable[Any]] | None = None
         self.free_if_stale: Callable[[AddressableReference, str], Awaitable[None]] | None = None
+        self.check_class: Callable[[str], Awaitable[None]] | None = None
         self._records = records
         self._hosted = hosted
         self._fillers: dict[str, Filler] = {}
@@ -141,6 +143,8 @@ class Queries:
             async with limit:
                 if isinstance(request, ListIndexes):
                     return await _status(filler, request)
+                if self.check_class is not None:
+                    await self.check_class(name)
                 return await self._find(self._records, filler, request, timeout * WAIT_SHARE)
         except builtins.TimeoutError as error:
             if not limit.expired():

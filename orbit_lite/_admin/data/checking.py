@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, cast
 
 from orbit_lite._actors.collections.discovery import declare_collections
 from orbit_lite._actors.idempotency import read_method_note, reservation_id
+from orbit_lite._actors.layouts import Layout
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
@@ -105,11 +106,19 @@ class Check:
             self._classes[hosted.name] = _classes_near(hosted)
             if needed or hosted.activates:
                 self._incomplete.add(hosted.name)
+        #: By type: why nodes would refuse its class. It is reported with the type's first actor.
+        self._refusals: dict[str, str] = {}
         self._actor: AddressableReference | None = None
         self._told: set[tuple[str, bool]] = set()  # each subject gets one problem and one warning at most
         self._runs: dict[bytes, RunRow] = {}  # the actor's open runs, by uid
         self._steps: dict[bytes, list[StepRow]] = {}
         self._signals: list[Signal] = []  # the signals that no run has taken yet
+
+    def add_layouts(self, record: Change) -> None:
+        """Compare a class with the record of its type's layouts, as a node would. Call this before `add`."""
+        hosted = self.registry.get(str(record.actor.key))
+        if hosted is not None and hosted.state is not None:
+            self._refusals[hosted.name] = Layout(hosted, hosted.state).problem(record.state)
 
     async def add(self, part: Change) -> None:
         """Check the next part of an actor's saved data. Call `end` after the last part.
@@ -132,6 +141,8 @@ class Check:
                 self._check_by_stamp("its outcome", text, stamp)
         if state is not None:
             self.counts["states"] += 1
+            if refusal := self._refusals.pop(actor.addressable_type, ""):
+                self._note("class", refusal)
             self._try("state", partial(self._check_state, actor, state))
         if (hosted := self.registry.get(actor.addressable_type)) is not None and hosted.state is not None:
             for name, space in part.spaces.items():

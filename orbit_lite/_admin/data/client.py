@@ -17,6 +17,7 @@ from contextlib import (
 )
 from typing import IO, Any
 
+from orbit_lite._actors.layouts import LAYOUTS
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.lines import read_line
 from orbit_lite._text import as_utf8
@@ -192,6 +193,9 @@ async def check_saved(node: Remote, check: Check, progress: Callable[[str], None
 
     This reads all types, because actors of any type may have scheduled calls to the types under check.
     """
+    async with aclosing(_saved(node, [LAYOUTS], lambda _: None)) as records:
+        async for record in records:
+            check.add_layouts(record)
     async with aclosing(_saved(node, (), progress, answers=True)) as parts:
         async for part in parts:
             await check.add(part)

@@ -10,6 +10,7 @@ from functools import partial
 from itertools import chain
 from typing import Final, TypeVar
 
+from orbit_lite._actors.layouts import LAYOUTS
 from orbit_lite._admin.data.lines import Loss, end_line, line_of, loss_line, start_line
 from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._store.dump import Part, Snapshot, parts_of
@@ -98,12 +99,15 @@ def salvaged_chunks(
 
 
 def _batches(
-    opening: AbstractContextManager[Snapshot], types: Collection[str], actors: Collection[str]
+    opening: AbstractContextManager[Snapshot],
+    types: Collection[str],
+    actors: Collection[str],
+    hidden: Collection[str] = OWN_TYPES,
 ) -> Generator[list[Part], None, None]:
     batch, size = [], 0
     with opening as snapshot:
         for part in parts_of(snapshot, types, actors):
-            if part.actor.addressable_type not in OWN_TYPES:
+            if part.actor.addressable_type not in hidden:
                 batch.append(part)
                 size += _PER_PART + len(part.state or b"") + sum([len(call.arguments) + 50 for call in part.calls])
                 size += sum([size_of(space.rows) for space in part.spaces.values()])
@@ -132,9 +136,11 @@ def exported_parts(
 ) -> AsyncGenerator[list[Part], None]:
     """Yield the saved data of actors in batches, from a snapshot of the store. The caller must close the generator.
 
-    The snapshot includes every change whose commit has been acknowledged.
+    The snapshot includes every change whose commit has been acknowledged. It has the layouts of types only if they are
+    asked for by name, and none of the nodes' other records.
     """
-    return _in_thread(journal, lambda: _batches(store._snapshot(), types, actors))
+    hidden = OWN_TYPES - {LAYOUTS} if types or actors else OWN_TYPES
+    return _in_thread(journal, lambda: _batches(store._snapshot(), types, actors, hidden))
 
 
 def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSavedResponse, None]:

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import astuple
 from functools import partial
 
+from orbit_lite._actors.layouts import LAYOUTS
 from orbit_lite._actors.runs.failure_flags import VERDICT, distrust_flags, is_failure_flag
 from orbit_lite._actors.workflows.actions import operation_in
 from orbit_lite._actors.workflows.deliveries import is_paused_run
@@ -36,7 +37,7 @@ _KINDS = "ilns"
 _RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
 _RESOLUTION_BYTES = 200_000
 #: The types of the records that nodes keep for themselves.
-OWN_TYPES = frozenset({AUDIT, VERDICT.addressable_type, _RESOLUTIONS.addressable_type})
+OWN_TYPES = frozenset({AUDIT, LAYOUTS, VERDICT.addressable_type, _RESOLUTIONS.addressable_type})
 
 
 class RecordsAdministration:

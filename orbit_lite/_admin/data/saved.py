@@ -6,11 +6,12 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import cast
 
+from orbit_lite._actors.layouts import LAYOUTS
 from orbit_lite._actors.runs.layout import OPEN
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference, Change, Records
-from orbit_lite.model._rows import ActorPage, GetActors, SavedActor
+from orbit_lite.model._rows import ActorPage, GetActors, SavedActor, ScanActors
 from orbit_proto.orbit import lite
 
 
@@ -21,6 +22,10 @@ async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] 
     """
     if wrong := [name for name in types if not name or ":" in name]:
         raise ParseError(f"{quote(wrong[0])!r} is no type: its name is not empty, and has no ':'")
+    if [*types] == [LAYOUTS] and not actors:  # a snapshot would cost a database many round trips
+        if layouts := await _layouts(editor.journal):
+            yield layouts
+        return
     from orbit_lite._admin.data.exporting import exported_parts  # noqa: PLC0415  (most nodes never need it)
 
     async with aclosing(exported_parts(editor.journal, editor.store, types, actors)) as batches:
@@ -30,6 +35,15 @@ async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] 
                 yield [
                     Change(one.actor, 0, 0, one.version, one.state, later=one.calls, spaces=one.spaces) for one in parts
                 ]
+
+
+async def _layouts(records: Records) -> list[Change]:
+    found: list[SavedActor] = []
+    while True:
+        [page] = await records.read([ScanActors(LAYOUTS, after=found[-1].actor if found else None)], is_fresh=True)
+        found += cast(ActorPage, page).actors
+        if not page.has_more:
+            return [Change(record.actor, 0, 0, record.version, record.state) for record in found]
 
 
 def is_collection(space: str) -> bool:

@@ -64,6 +64,17 @@ class Migration:
         for_fields = any(self._paths.values()) or any(self._field_validators.values())
         return not (for_fields or self._model_validators or self._nesting)
 
+    def sees_json(self, name: str | None = None) -> bool:
+        """Return whether a validator gets the saved JSON of this field, or without a name, that of the whole object."""
+        if name is None:
+            return bool(self._model_validators)
+        return bool(self._field_validators[name]) or name in self._nesting
+
+    def aliases_of(self, name: str) -> list[str]:
+        """Return the other places in the saved JSON from which a field is read, as paths such as `address.zip`."""
+        steps = [[step for step in path if isinstance(step, str)] for path in self._paths[name]]
+        return [".".join(path[:length]) for path in steps for length in range(1, len(path) + 1)]
+
     def around(self, load: Load) -> Load:
         """Wrap the function `load`, which converts JSON to an object of the pydantic class.
 

@@ -20,6 +20,7 @@ import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
 from orbit_lite._actors.turns import tracking
+from orbit_lite.errors import ClusterError
 from orbit_lite.testing import virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
@@ -357,8 +358,13 @@ async def test_a_renamed_collection_is_kept_and_found_by_its_old_name(chat, capl
     await chat.deploy({"lines": DurableList[str]})
     await chat.run(lambda me: me.lines.append("a"))
     await chat.deploy({"history": DurableList[str]})
+    with pytest.raises(ClusterError, match="saved_as='lines'"):
+        await chat.run(lambda me: len(me.history))
+    await chat.deploy({"state": make_dataclass("Empty", [])})
+    await chat.deploy({"history": DurableList[str]})
     assert await chat.run(lambda me: len(me.history)) == 0
     assert re.search(r"lacks \(lines\), and others are empty \(history\).*saved_as", caplog.text)
+    await chat.deploy({"lines": DurableList[str]})
     await chat.deploy({"history": DurableList[str], "state": Old}, history=DurableList(saved_as="lines"))
     assert await chat.read(lambda me: me.history[:]) == ["a"]
 

@@ -378,7 +378,9 @@ async def test_an_index_follows_a_corrected_upgrade_from_the_first_moment(orbit_
 
 
 def with_id(default, **options):
-    state = make_dataclass("Room", [("slug", str | None, None), ("id", Annotated[str | float, Unique], default)])
+    state = make_dataclass(
+        "Room", [("slug", str | None, None), ("posts", int, 0), ("id", Annotated[str | float, Unique], default)]
+    )
 
     async def id_of(self):
         return self.state.id

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import sys
 from dataclasses import dataclass, field
 from types import ModuleType, SimpleNamespace
@@ -428,6 +429,33 @@ async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatc
         assert "`orbit-lite actors delete`" in told.out
         assert (await check(Purse, options=["--type", "Purse"])).status == 0
         assert await node.actor(Purse, "ann").look() == [3, "ann", 2, 2]
+
+
+async def test_check_foretells_a_refused_deploy_and_its_advice_lets_it_go_on(orbit, store, monkeypatch):
+    @actor("Purse")
+    class Changed:
+        state: Money
+        log: DurableList[str]
+        labels: DurableDict[str, int]
+
+        async def cents(self) -> int:
+            return self.state.cents
+
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setitem(sys.modules, "new_code", module := ModuleType("new_code"))
+    module.Changed = Changed
+    async with OrbitNode(port=0, actors=[Purse], **store) as node:
+        await node.actor(Purse, "ann").add(5)
+        told = await asker(orbit, node)("check", "--actors", "new_code")
+        assert (told.status, "removes `tags` and adds `labels`" in told.out) == (1, True)
+        assert "layouts" not in (await asker(orbit, node)("export")).out
+    async with OrbitNode(port=0, actors=[Changed], **store) as node:
+        with pytest.raises(ClusterError) as refusal:
+            await node.actor(Changed, "ann").cents()
+        command = shlex.split(refusal.value.message.rpartition("`orbit-lite actors ")[2].removesuffix("`"))
+        told = await asker(orbit, node)(*command, "--yes")
+        assert told.status == 0, told.err
+        assert await node.actor(Changed, "ann").cents() == 5
 
 
 async def test_check_runs_a_setup_function_and_replays_with_what_it_registers(orbit, monkeypatch):
