@@ -158,7 +158,7 @@ class Deploys:
             self._reported.add(name)
             _log.error("calls of %s are refused: %s", name, problem)
         # It is retryable, so that steps and scheduled calls wait for the next deploy, instead of failing for good.
-        raise ClusterError(problem, retryable=True, _executed=Executed.NO)
+        raise ClusterError(problem, retryable=True, executed=Executed.NO)
 
     def _layout(self, name: str) -> Layout:
         hosted = self._catalog.types[name]
