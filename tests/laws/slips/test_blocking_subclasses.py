@@ -12,7 +12,7 @@ import pytest
 from betterproto.lib.google.protobuf import BytesValue
 from multidict import CIMultiDict, MultiDict, MultiDictProxy
 
-from orbit_lite import rpc
+from orbit_lite import ConfigurationError, rpc
 from orbit_lite.codec import Message, ServiceStub
 from orbit_lite.codec.generated import NullableMessage
 from tests.laws.handed_over.scene import Recorder, generated
@@ -147,3 +147,40 @@ async def test_each_kind_of_call_gets_the_programs_objects(kind):
         async with rpc.BlockingChannel.from_url(service.address) as channel:
             assert await asyncio.to_thread(call, channel) == [BytesValue(b"first")]
     assert seen == [("shop", OrderedDict)]
+
+
+class Settings(dict):
+    __getattr__ = dict.__getitem__  # raises KeyError
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_an_attribute_of_the_stub_may_wrap_the_channel(kind):
+    class Delegating(generated(ServiceStub)):
+        def __init__(self, channel, **options):
+            super().__init__(channel, **options)
+            self.settings = Settings()
+            self.stubs = {"main": generated(ServiceStub)(channel)}
+
+        async def ask(self, request, **options):
+            return await getattr(self.stubs["main"], kind)(request, **options)
+
+        async def download(self, request, **options):
+            async for reply in getattr(self.stubs["main"], kind)(request, **options):
+                yield reply
+
+    def call(channel):
+        stub = channel.stub(Delegating)
+        request = [BytesValue(b"first")] if KINDS[kind].client_streaming else BytesValue(b"first")
+        if not KINDS[kind].server_streaming:
+            return [stub.ask(request)]
+        with stub.download(request) as replies:
+            received = list(replies)
+            assert replies.trailing_metadata is not None
+        return received
+
+    async with Recorder() as service:
+        await service.start()
+        async with rpc.BlockingChannel.from_url(service.address) as channel:
+            assert await asyncio.to_thread(call, channel) == [BytesValue(b"first")]
+            with pytest.raises(ConfigurationError, match="cannot be awaited"):
+                await Delegating(channel).unary_unary(BytesValue(b"first"))
