@@ -6,9 +6,13 @@ from dataclasses import dataclass
 import betterproto
 import grpclib.client
 import pytest
+from betterproto.lib.google import protobuf as pb
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite import Executed, SerializationError, rpc
+from orbit_lite.codec import well_known
+from orbit_lite.codec.well_known import default
+from orbit_lite.rpc._stubs import check_request
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponse, HealthStub
 from orbit_proto.orbit import shared
 from tests.laws.neighbours.scene import HEDGING, HOST, Echo
@@ -84,3 +88,11 @@ async def test_only_a_request_of_the_methods_type_is_sent(client, method):
         await call(channel, method, HealthCheckRequest(service="ours"))
         await call(channel, method, SameFields("theirs"))
         assert service.whole_uploads == ["ours", "theirs"]
+
+
+@pytest.mark.parametrize("module", [well_known, default])
+def test_a_well_known_type_of_betterproto_stands_only_for_itself(module):
+    check_request("/law.Clock/Set", pb.Int64Value(2), module.Int64Value)
+    for request, expected in (pb.DoubleValue(2.0), module.Int64Value), (pb.Duration(2), module.Timestamp):
+        with pytest.raises(SerializationError, match=type(request).__name__):
+            check_request("/law.Clock/Set", request, expected)
