@@ -61,6 +61,16 @@ def refuse_names(cls: type, meanings: Mapping[str, str]) -> frozenset[str]:
     return frozenset(refused)
 
 
+def listed_names(message: object) -> list[str]:
+    """Return a message's names for `dir`, without those that only refuse. Programs read each name that `dir` lists."""
+    cls = type(message)
+    return [
+        name
+        for name in object.__dir__(message)
+        if not isinstance(getattr_static(cls, name, None), _OtherName) or hasattr(cls, name)
+    ]
+
+
 def _is_method_of_messages(cls: type, name: str) -> bool:
     """Return whether a name is a public method that the class has inherited from betterproto or this library."""
     owner = next((base for base in cls.__mro__ if name in vars(base)), object)

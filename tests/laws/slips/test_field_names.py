@@ -119,3 +119,12 @@ def test_an_assignment_to_a_field_of_a_flat_class_calls_nothing(base):
     with on_each_call(calls.append):
         message.user_id = 7
     assert [call for call in calls if "orbit_lite" in str(call)] == []
+
+
+@pytest.mark.parametrize("base", STYLES)
+@pytest.mark.parametrize("class_of", [flat_class, class_of_a_pool])
+def test_dir_lists_no_name_that_cannot_be_read(base, class_of):
+    message = class_of(base)(user_id=5)
+    values = {name: getattr(message, name) for name in dir(message) if name[0] != "_" and name != "card"}
+    assert values["user_id"] == 5
+    assert "load" in values
