@@ -3,6 +3,7 @@
 import pytest
 
 from orbit_lite import rpc
+from orbit_lite.codec import ServiceStub
 from tests.laws.neighbours.scene import KINDS, PATHS, STUBS, WORD, Echo
 
 
@@ -35,3 +36,14 @@ async def test_each_call_of_a_stub_passes_an_overridden_request(make_channel, st
         for kind in KINDS:
             assert await STUBS[stub](channel, kind, [WORD], 60) == [WORD]
         assert channel.paths == list(PATHS.values())
+
+
+async def test_a_stub_calls_the_channel_that_was_last_assigned_to_it():
+    async with Echo() as first, Echo() as second:
+        await first.start()
+        await second.start()
+        async with rpc.Channel(first.address) as old, rpc.Channel(second.address) as new:
+            stub = ServiceStub(old)
+            stub.channel = new
+            assert await stub._unary_unary(PATHS["unary_unary"], WORD, type(WORD)) == WORD
+        assert (first.attempts, second.attempts) == (0, 1)
