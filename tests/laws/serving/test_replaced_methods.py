@@ -36,3 +36,12 @@ async def test_the_handler_of_an_upload_misses_no_request_that_an_interceptor_ha
     await cell.served.until(lambda: "replace call.recv_message" in cell.served.log)
     outcome = await cell.call(*upload, path=path, metadata={"give-back": "yes"})
     assert (outcome.status, outcome.replies) == ("OK", [bytes(Note("ab"))])
+
+
+@pytest.mark.parametrize("app", ["replacing:reading_within_another"])
+async def test_the_replacement_of_an_outer_interceptor_gives_no_request_back(cell):
+    upload = Cardinality.STREAM_UNARY, [Note("a"), Note("b")]
+    path = "/laws.OnTheLoop/STREAM_UNARY"
+    assert (await cell.call(*upload, path=path)).status == "INTERNAL"
+    outcome = await cell.call(*upload, path=path, metadata={"give-back": "yes"})
+    assert (outcome.status, outcome.replies) == ("OK", [bytes(Note("<a><b>!"))])

@@ -85,3 +85,4 @@ async def read_first(call):
 
 
 reading = ServerApp([OnTheLoop()], interceptors=[read_first])
+reading_within_another = ServerApp([OnTheLoop()], interceptors=[mark, read_first])
