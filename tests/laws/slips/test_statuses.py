@@ -1,6 +1,6 @@
 """Statuses that are equal have equal hashes, so that `==`, a tuple, a set and a dict all give the same answer."""
 
-import warnings
+import operator
 from itertools import product
 
 import grpclib.const
@@ -11,11 +11,12 @@ from orbit_lite.rpc import NotFound, Status
 
 def test_equal_statuses_have_equal_hashes():
     statuses = [*Status, *grpclib.const.Status, *range(17)]
-    with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
-        for left, right in product(statuses, repeat=2):
-            table = {right}
-            assert (left == right) == (left in table), (left, right)
-            assert (left != right) == (left not in table), (left, right)
+    for left, right in product(statuses, repeat=2):
+        if {type(left), type(right)} == {Status, grpclib.const.Status} and left.value == right.value:
+            continue  # see the last test
+        table = {right}
+        assert (left == right) == (left in table), (left, right)
+        assert (left != right) == (left not in table), (left, right)
 
 
 def test_an_error_is_found_in_a_table_of_each_kind():
@@ -25,11 +26,9 @@ def test_an_error_is_found_in_a_table_of_each_kind():
     assert error.code in {5, 10}
 
 
+@pytest.mark.parametrize("compare", [operator.eq, operator.ne])
 @pytest.mark.parametrize("is_ours_first", [False, True])
-def test_a_comparison_of_the_two_enums_names_its_line_and_the_cure(is_ours_first):
+def test_the_same_status_of_the_two_enums_is_never_silently_unequal(is_ours_first, compare):
     pair = NotFound("no note 7").status, Status.NOT_FOUND
-    left, right = reversed(pair) if is_ours_first else pair
-    with pytest.warns(RuntimeWarning, match=r"error\.code") as caught:
-        answers = left == right, left != right
-    assert answers == (False, True)
-    assert [warning.filename for warning in caught] == [__file__] * 2
+    with pytest.raises(TypeError, match=r"error\.code"):
+        compare(*(reversed(pair) if is_ours_first else pair))
