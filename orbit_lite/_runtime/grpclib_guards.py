@@ -13,7 +13,10 @@ from collections.abc import Iterable
 from functools import wraps
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from _typeshed.importlib import MetaPathFinderProtocol
 
 _SERVER = "grpclib.server"
 
@@ -21,22 +24,33 @@ _SERVER = "grpclib.server"
 def install() -> None:
     """Wrap the constructor of grpclib's server now if it is loaded, and otherwise when it loads."""
     sys.meta_path.insert(0, _Finder())
-    if _SERVER in sys.modules:
+    if sys.modules.get(_SERVER) is not None:
         _wrap_constructor(importlib.import_module(_SERVER))  # waits if another thread is still importing it
 
 
 class _Finder:
     """Lets the other finders find grpclib's server, and adds a step to its loader."""
 
+    _is_asking = False  # Python holds its import lock while it asks a finder
+
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
-        if name != _SERVER:
+        if name != _SERVER or self._is_asking:  # another finder may ask this one in turn
             return None
-        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
-            spec = finder.find_spec(name, path, target) if hasattr(finder, "find_spec") else None
-            if spec is not None:
-                spec.loader = _Loader(spec.loader)  # type: ignore[assignment]
-                return spec
+        self._is_asking = True
+        try:
+            for finder in self._next_finders():
+                spec = finder.find_spec(name, path, target) if hasattr(finder, "find_spec") else None
+                if spec is not None:
+                    spec.loader = _Loader(spec.loader)  # type: ignore[assignment]
+                    return spec
+        finally:
+            self._is_asking = False
         return None
+
+    def _next_finders(self) -> list[MetaPathFinderProtocol]:
+        """Return the finders after this one, or all if the host has put this one behind a finder of its own."""
+        finders = list(sys.meta_path)
+        return finders[finders.index(self) + 1 :] if self in finders else finders
 
 
 class _Loader:
@@ -55,7 +69,14 @@ class _Loader:
 
 
 def _wrap_constructor(module: ModuleType) -> None:
-    construct = module.Server.__init__
+    """Wrap the constructor of grpclib's own class. The program may have put a subclass or a mock in its place."""
+    for cls in getattr(getattr(module, "Server", None), "__mro__", ()):
+        if (cls.__module__, cls.__name__) == (_SERVER, "Server"):
+            _honour_guards(cls)
+
+
+def _honour_guards(server_class: Any) -> None:
+    construct = server_class.__init__
     if hasattr(construct, "_honours_guards"):
         return
 
@@ -64,7 +85,7 @@ def _wrap_constructor(module: ModuleType) -> None:
         construct(self, [_guarded(service) for service in handlers], *arguments, **options)
 
     vars(construct_with_guards)["_honours_guards"] = True
-    module.Server.__init__ = construct_with_guards
+    server_class.__init__ = construct_with_guards
 
 
 def _guarded(service: object) -> object:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import dataclass
 
+import grpclib.events
 import grpclib.server
 import pytest
 from betterproto.grpc.grpclib_server import ServiceBase as BetterprotoBase
@@ -166,13 +167,79 @@ async def test_grpclib_gets_a_service_without_a_guard_as_it_is():
     assert grpclib.server.Server(handlers=iter([service]))._mapping == service.__mapping__()
 
 
-@pytest.mark.parametrize("imports", ["orbit_lite, grpclib.server", "grpclib.server, orbit_lite"])
-def test_the_order_of_imports_does_not_matter_to_grpclib(imports):
+async def test_grpclibs_listeners_see_the_name_and_the_marks_of_a_guarded_handler():
+    class Marked(ByHand):
+        async def check(self, stream):
+            await super().check(stream)
+
+        check.role = "admin"
+
+    async def note(event):
+        seen.add((event.method_func.__name__, event.method_func.role, event.method_func.__self__ is service))
+
+    seen = set()
+    service = on_the_object(Marked, check)
+    server = grpclib.server.Server([service])
+    grpclib.events.listen(server, grpclib.events.RecvRequest, note)
+    assert await admitted_tokens(server) == ["sesame"]
+    assert seen == {("check", "admin", True)}
+
+
+HOSTS = {
+    "we come first": "import orbit_lite, grpclib.server",
+    "grpclib comes first": "import grpclib.server, orbit_lite",
+    "an earlier hook asks all other finders": """
+class Hook:
+    def find_spec(self, *arguments):
+        return next(filter(None, (one.find_spec(*arguments) for one in sys.meta_path if one is not self)), None)
+sys.meta_path.insert(0, Hook())
+import orbit_lite
+""",
+    "the host puts all finders behind its own": """
+import orbit_lite
+from importlib.machinery import PathFinder
+class Gate:
+    finders = sys.meta_path[:]
+    find_distributions = staticmethod(PathFinder.find_distributions)
+    def find_spec(self, *arguments):
+        return next(filter(None, (one.find_spec(*arguments) for one in self.finders)), None)
+sys.meta_path[:] = [Gate()]
+""",
+    "a subclass has replaced the server": """
+import grpclib.server
+class Traced(grpclib.server.Server):
+    def __init__(self, services=(), **options):
+        super().__init__(services, **options)
+grpclib.server.Server = Traced
+import orbit_lite
+async def make():
+    Traced()
+asyncio.run(make())
+""",
+}
+
+
+@pytest.mark.parametrize("stand_in", ["None", "MagicMock()", "ModuleType('stub')"])
+def test_the_library_loads_if_grpclibs_server_is_blocked_or_mocked(stand_in):
     program = f"""
-import asyncio, {imports}
+import sys
+from types import ModuleType
+from unittest.mock import MagicMock
+sys.modules["grpclib.server"] = {stand_in}
+import orbit_lite
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("host", HOSTS)
+def test_grpclib_runs_guards_however_the_host_imports_it(host):
+    program = f"""
+import asyncio, sys
+{HOSTS[host]}
 from grpclib.const import Cardinality, Handler
 from grpclib.testing import ChannelFor
 from betterproto.lib.google.protobuf import Empty
+import grpclib
 class Private:
     def __guard__(self, call):
         return False
