@@ -10,7 +10,7 @@ import orbit_lite
 import orbit_lite.grpcio as grpc
 from orbit_lite import GrpcRaftTransport, NodeId, OrbitError
 from orbit_lite.etcd import Etcd
-from orbit_lite.rpc import BalancedChannel, BlockingChannel, Channel, ConnectionPool
+from orbit_lite.rpc import Address, BalancedChannel, BlockingChannel, Channel, ConnectionPool, Endpoint
 
 PATH = "/laws.Secret/Tell"
 HANDSHAKE = b"\x16"  # the first byte of TLS
@@ -55,6 +55,11 @@ async def by_balanced(address, tls):
 
 async def by_resolver(address, tls):
     async with ConnectionPool(ssl=tls) as pool, BalancedChannel(lambda: [address], pool=pool) as channel:
+        await call(channel)
+
+
+async def by_endpoint_object(address, tls):
+    async with BalancedChannel(lambda: [Address(Endpoint.parse(address))], ssl=tls) as channel:
         await call(channel)
 
 
@@ -140,6 +145,8 @@ async def test_http_asks_for_plain_text(client, scheme):
         (by_channel, "grpc-web+http://", False),
         (by_channel, "grpc-web+https://", True),
         (by_balanced, "dns:///", True),
+        (by_endpoint_object, "", True),
+        (by_endpoint_object, "http://", True),  # the object does not keep how its address was written
         (by_etcd, "", True),
         (by_etcd, "etcd://", True),
         (by_etcd, "http://", True),
