@@ -405,12 +405,11 @@ async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatc
         await node.actor(Purse, "ann").fill(2)
         await node.actor(Helper, "h").plan("Purse", "ann", "gift")
         await start_order(node, Purse, "ann")
-        for cls in (Purse, Extended):
-            told = await check(cls, Helper)
-            assert (told.status, told.out) == (
-                0,
-                "checked 2 states, 3 rows, 2 scheduled calls, 2 open runs: no problem\n",
-            )
+        told = await check(Purse, Helper)
+        assert (told.status, told.out) == (0, "checked 2 states, 3 rows, 2 scheduled calls, 2 open runs: no problem\n")
+        told = await check(Extended, Helper)
+        assert told.status == 1
+        assert "the step 'new' is new" in told.out
 
         told = await check(Broken, Helper, options=["--json"])
         found = {one["subject"]: one["problem"] for one in told.document["findings"]}
