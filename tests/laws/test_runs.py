@@ -114,6 +114,27 @@ async def test_a_job_does_not_begin_again_because_a_drain_cuts_off_its_call(make
     assert counts == {"mail": 1, "render": 2}
 
 
+@pytest.mark.slow
+async def test_a_jobs_call_through_a_client_waits_while_the_only_host_restarts(make_node):
+    jobs, mails = Jobs("shop"), []
+
+    @jobs.job
+    async def bonus() -> int:
+        mails.append("sent")
+        return await client.actor(Account, "ann").credit(5)
+
+    async with make_node(0, jobs) as web, OrbitClient(web.url) as client:
+        async with make_node(1, Account) as host:
+            await until_acquainted(web, host)
+            await host.drain()
+        run = await bonus.launch()
+        with pytest.raises(TimeoutError):
+            await run.result(1)
+        async with make_node(1, Account):
+            assert await run.result() == 5
+    assert mails == ["sent"]
+
+
 async def test_only_a_true_repeat_of_a_launch_starts_nothing(make_node):
     jobs, begun, may_end = Jobs("shop"), [], asyncio.Event()
 

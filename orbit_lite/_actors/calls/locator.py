@@ -25,6 +25,7 @@ from orbit_lite.errors import (
     Executed,
     OrbitError,
     OverloadedError,
+    mark_outage,
     quote,
 )
 from orbit_lite.model import AddressableReference, NodeId
@@ -86,6 +87,8 @@ class Locator:
             with self._cut_at_failover(call):
                 return await self._find_place(call, actor_type, forwards)
         except BaseException as error:
+            if isinstance(error, AddressableNotFound) and not is_own and self._is_host_away(call):
+                mark_outage(error)  # so that a job's client makes the call again; see `patience`
             if not call.was_cut() or (ending := call.ending) is None:
                 raise
             if call.stage is Stage.SEEKING and (
@@ -206,6 +209,12 @@ class Locator:
         if isinstance(error, OverloadedError | DrainingError):  # the dispatcher waits for room
             return False
         return error.retryable and self._ownership.permit() is not None
+
+    def _is_host_away(self, call: ActorCall) -> bool:
+        """Return whether a client's call finds no host only because a node is expected to be restarting."""
+        if call.is_accepted or call.transaction is not None:
+            return False
+        return self._ownership.expects_host(call.reference.addressable_type, asyncio.get_running_loop().time())
 
     def _waits_for_host(self, call: ActorCall) -> bool:
         """Return whether a call should wait for a node to restart, when no running node hosts its actor's type.
