@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from typing import Any, TypeVar, cast
 
 import orbit_lite.testing.simulation  # noqa: F401  # before its submodules, or two importing threads can deadlock
@@ -27,6 +27,7 @@ from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.registry import ActorGroup, classes_in
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream
+from orbit_lite._actors.turns.unserved import is_listed
 from orbit_lite._client.blocking import BlockingClient, blocking_client
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._values.arguments import parse_result
@@ -347,12 +348,14 @@ class _Client:
     ) -> _Result:
         """Run a function as a transaction on any node, and return its result. See `ActorCaller`."""
         name = id or f"test-{next(self._numbers)}"
+        if id is None:  # a repeat must find its commit, even if the function has changed its arguments
+            function, args = _without_arguments(function, args), ()
 
         async def run(_: Attempt, member: Member) -> tuple[_Result | None, Exception | None]:
             try:
                 return await member.system.run_transaction(function, args, id=name, timeout=timeout), None
             except Exception as error:  # the function's own errors reach the caller
-                if isinstance(error, OrbitError) and not isinstance(error, InvocationFailed):
+                if isinstance(error, OrbitError) and not (isinstance(error, InvocationFailed) or is_listed(error)):
                     error.peer = None
                     raise
                 return None, error
@@ -371,3 +374,13 @@ class _Client:
         if (scope := current_scope.get()) is not None:
             refuse_query(scope.run.owner)
         return await self._ask(lambda _, member: member.system._query(question, timeout=timeout), timeout)
+
+
+def _without_arguments(
+    function: Callable[..., Awaitable[_Result]], args: Sequence[object]
+) -> Callable[[], Awaitable[_Result]]:
+    @wraps(function)  # its annotation says how the result travels
+    def call() -> Awaitable[_Result]:
+        return function(*args)
+
+    return call

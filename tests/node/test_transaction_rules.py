@@ -139,12 +139,6 @@ class Account:
         if EFFECTS[id] == 1:
             raise InvocationFailed.because("the mail has failed")
 
-    async def book_later(self, id: str) -> None:
-        self.context.later("ask_clerk", id, after=0)
-
-    async def ask_clerk(self, id: str) -> None:
-        await self.context.actor(Clerk, id).book_and_fail_once(id, [5])
-
     @workflow
     async def book_in_step(self, id: str, amounts: list[int]) -> None:
         book = partial(self.book_and_fail_once, id, amounts)
@@ -152,15 +146,6 @@ class Account:
 
     async def add_and_tell(self):
         yield await self.add(1)
-
-
-@actor("Clerk")
-class Clerk:
-    """Has no state, so its method runs again although a transaction of it has committed."""
-
-    context: ActorContext
-    _book = Account._book
-    book_and_fail_once = Account.book_and_fail_once
 
 
 @pytest.fixture(params=["Raft", pytest.param("PostgreSQL", marks=pytest.mark.server)])
@@ -173,7 +158,7 @@ def place(request, tmp_path):
 
 @pytest.fixture
 async def node(place):
-    async with OrbitNode(port=0, actors=[Account, Clerk], **place) as node:
+    async with OrbitNode(port=0, actors=[Account], **place) as node:
         yield node
 
 
@@ -302,13 +287,6 @@ async def test_no_retry_lets_a_step_swallow_other_work_under_a_used_id(node):
     for amounts in ([5, -5], [-5]):  # first its own second transaction, and then another run's
         with pytest.raises(InvocationFailed, match="has committed with another function"):
             await node.actor(Account, "shop").book_in_step("two", amounts)
-    assert await balances(node, "books") == [5]
-
-
-async def test_a_retried_scheduled_call_finds_its_transaction_although_its_arguments_are_new(node):
-    await node.actor(Account, "shop").book_later("three")
-    while EFFECTS["three"] < 2:  # noqa: ASYNC110
-        await asyncio.sleep(0.02)
     assert await balances(node, "books") == [5]
 
 

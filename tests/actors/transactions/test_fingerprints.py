@@ -11,6 +11,7 @@ from uuid import UUID
 import pytest
 
 from orbit_lite import IdempotencyKeyReused
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.transactions.fingerprints import Fingerprints
 from orbit_lite._actors.workers import worker_step_key
 from orbit_lite.model import AddressableReference
@@ -71,6 +72,31 @@ def test_a_result_of_an_earlier_release_fits_any_work(result):
     Fingerprints("order", pay, [1]).check(result)
     with pytest.raises(IdempotencyKeyReused):
         Fingerprints("order", pay, [1]).check(f"null{text(2)}")
+
+
+@pytest.mark.parametrize(
+    ("first", "again", "other"),
+    [
+        ("abcdefghijkl-7", "abcdefghijkl-7", "abcdefghijkl-8"),
+        ("@5/1000/0", "@5/1000/1", "@5/2000/0"),
+        ("@5/1000/0.ab-1", "@5/1000/12.ab-1", "@5/1000/12.ab-2"),
+        (f"{'a' * 32}/1.ab-1", f"{'a' * 32}/2.ab-1", f"{'b' * 32}/2.ab-1"),
+    ],
+    ids=["call", "scheduled call", "call of a scheduled call", "call of a step"],
+)
+async def test_a_repeated_call_finds_its_transaction_and_no_other_call_does(first, again, other):
+    def enter(id):
+        call = ActorCall(None, AddressableReference.of("Shop"), "book")
+        call.id = id
+        current_call.set(call)
+
+    enter(first)
+    saved = f"null{text('first attempt')}"
+    enter(again)
+    Fingerprints("order", pay, ["second attempt"]).check(saved)
+    enter(other)
+    with pytest.raises(IdempotencyKeyReused):
+        Fingerprints("order", pay, ["other work"]).check(saved)
 
 
 async def test_a_retried_step_in_a_worker_process_finds_only_the_transaction_of_the_same_place():

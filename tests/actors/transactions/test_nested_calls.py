@@ -259,6 +259,14 @@ async def test_an_actors_own_network_error_is_final(cluster, way, method):
     assert list(BEGUN.values()) == [1]
 
 
+@ways
+@virtual_time
+async def test_a_listed_network_error_is_final(cluster, way):
+    with pytest.raises((ConnectError, InvocationFailed), match=r"the van does not answer|ConnectError"):
+        await way(cluster, "ListingCourier", "fail", 1)
+    assert BEGUN["fail"] == 1
+
+
 @pytest.fixture
 def without_depots():
     return MemoryCluster(actors=[Courier, Office, Order])

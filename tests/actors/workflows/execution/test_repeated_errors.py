@@ -8,7 +8,7 @@ import pytest
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, workflow
 from orbit_lite._actors.workflows.execution import attempt
 from orbit_lite.rpc import Unavailable
-from orbit_lite.testing import MemoryCluster, virtual_time
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 
 @dataclass
@@ -73,9 +73,10 @@ async def test_the_status_shows_the_error_until_the_step_succeeds(cluster, monke
 
 
 @virtual_time
-async def test_a_transaction_repeats_the_error_until_its_timeout(cluster):
-    with pytest.raises(TransactionAborted, match=r"did not commit in 2 s .* the bank is closed"):
-        await cluster.transact(charge, cluster.actor(Card, "ann"), timeout=2)
+async def test_a_transaction_repeats_the_error_until_its_timeout():
+    async with MemoryNode(actors=[Card]) as node:
+        with pytest.raises(TransactionAborted, match=r"did not commit in 2 s .* the bank is closed"):
+            await node.transact(charge, node.actor(Card, "ann"), timeout=2)
 
 
 @virtual_time
