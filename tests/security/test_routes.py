@@ -305,12 +305,20 @@ async def test_only_callers_with_the_same_rights_share_the_ids_of_transactions(t
         await denial(guest.transact(nothing, id="6"))
 
 
-async def test_a_type_without_a_rule_is_denied_and_so_are_the_outcomes_of_its_transactions(tmp_path):
+async def test_a_type_without_a_rule_is_denied(tmp_path):
     async with founder(tmp_path, [{"actor": "loan"}]) as node, clients(node, "shop") as [shop]:
         with pytest.raises(AuthenticationError, match=r'no rule names that type or "\*"'):
             await shop.actor(Loan, "a").add(1)
-        assert await pay(node, "1") == 1
-        await denial(shop.outcome("1"))
+
+
+async def test_a_client_that_may_call_all_types_of_the_rules_shares_ids_with_the_nodes(tmp_path):
+    rules = [{"actor": "Loan", "names": ["shop"]}]
+    async with founder(tmp_path, rules) as node, clients(node, "shop guest") as [shop, guest]:
+        assert [await pay(shop, "1"), await pay(node, "1")] == [1, 1]
+        assert [await pay(node, "2"), await pay(shop, "2")] == [2, 2]
+        await denial(guest.outcome("2"))
+    async with founder(tmp_path, [*rules, {"actor": "*", "names": []}]) as node, clients(node, "shop") as [shop]:
+        await denial(shop.outcome("2"))
 
 
 async def test_no_transaction_runs_twice_when_the_release_or_the_rules_change(tmp_path):
