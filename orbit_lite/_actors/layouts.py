@@ -11,7 +11,6 @@ which lets old and new nodes restart in any order during a deploy or a rollback.
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
@@ -19,6 +18,7 @@ from typing import Any, Final, TypeAlias
 from orbit_lite._actors.collections.discovery import declare_collections
 from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite._actors.state import StateType
+from orbit_lite._system.shell import shell_word
 from orbit_lite._values.changes.names import FieldNames, field_names
 from orbit_lite._values.fields import hint_of
 from orbit_lite.errors import quote
@@ -115,7 +115,7 @@ class Layout:
             f"the class of {self._type} removes `{quote(', '.join(removed), 100)}` and adds "
             f"`{quote(', '.join(added), 100)}`, so saved data may read as empty. {'. '.join(cures)}. If the changes "
             "are unrelated, deploy them one after the other, or run "
-            f"`orbit-lite actors delete '{LAYOUTS}' {shlex.quote(self._type)}`"
+            f"`orbit-lite actors delete '{LAYOUTS}' {shell_word(self._type)}`"
         )
 
 
