@@ -147,3 +147,15 @@ async def test_a_forgotten_clients_repeat_is_refused_on_a_restarted_member():
         with pytest.raises(SessionForgotten):
             await restarted.propose("tally", b"", **session)
         assert await members.counts() == {1}
+
+
+@virtual_time
+async def test_only_the_repeat_of_a_remembered_command_needs_no_since():
+    async with cluster() as (members, leader, _):
+        await leader.propose("tally", b"20", client="cashier", seq=1, since=1)
+        assert await leader.propose("tally", b"20", client="cashier", seq=1) == b"1"
+        with pytest.raises(IdempotencyKeyReused):
+            await leader.propose("tally", b"500", client="cashier", seq=1)
+        with pytest.raises(ConfigurationError, match="needs since"):
+            await leader.propose("tally", b"500", client="cashier", seq=2)
+        assert await members.counts() == {1}
