@@ -24,6 +24,11 @@ _Result = TypeVar("_Result")
 _GENERATORS = Generator, AsyncGenerator, ContextDecorator, AsyncContextDecorator
 
 _ADVICE = "Return True to admit a caller. If it refuses only by raising, annotate it with `-> None`, and return nothing"
+#: For a function that may be a predicate, whose None for a caller without a token would admit under `-> None`.
+_ADVICE_ON_RESULT = (
+    "Return True to admit a caller, and False to refuse one. Do not annotate it with `-> None` unless it raises for "
+    "every caller that it refuses, because None then admits"
+)
 
 
 class Decider:
@@ -60,7 +65,8 @@ class Decider:
             self._has_advised = True
             shown = "None" if result is None else f"an object of class {type(result).__name__}"  # it may be a secret
             name = _name_of(self.function)
-            log.warning("`%s` %s has returned %s, which refuses the call. %s", self._role, name, shown, _ADVICE)
+            text = "`%s` %s has returned %s, which refuses the call. %s"
+            log.warning(text, self._role, name, shown, _ADVICE_ON_RESULT)
         return False
 
 

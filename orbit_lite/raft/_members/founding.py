@@ -34,6 +34,7 @@ _PAUSE = Backoff(0.02, 0.5)
 #: Seconds after which the log says why the node waits.
 _PATIENCE = 5.0
 _ADVICE = "start it. If the cluster has never run, you may instead restart the other founders without its name"
+_NOT_ADDED = "whose leader must add this node. If this node is a member already, it has lost its store: remove it first"
 
 
 @dataclass(eq=False, repr=False)
@@ -110,7 +111,7 @@ class Founding:
         begun = [said for said in answers.values() if said.members]
         strangers = [said for said in begun if not self._counts_this_store(said)]
         if strangers:
-            return "" if self.can_join else f"{strangers[0].node_id} has a cluster, whose leader must add this node"
+            return "" if self.can_join else f"{strangers[0].node_id} has a cluster, {_NOT_ADDED}"
         if begun:  # from now on, a silent founder holds up nobody
             stores = {node_id: begun[0].members.get(str(node_id), "") for node_id in self._others}
             return await self._found(stores, begun[0].max_sessions)

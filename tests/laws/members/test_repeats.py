@@ -125,7 +125,12 @@ async def test_another_command_is_refused_also_if_its_first_answer_is_lost():
 
 
 @pytest.mark.parametrize(
-    ("session", "lacking"), [({"client": "job", "seq": 1}, "since"), ({"seq": 1, "since": 1}, "client")]
+    ("session", "lacking"),
+    [
+        ({"client": "job", "seq": 1}, "since"),
+        ({"seq": 1, "since": 1}, "client"),
+        ({"client": "job", "since": 1}, "seq"),
+    ],
 )
 @virtual_time
 async def test_a_call_that_could_not_be_repeated_safely_is_refused(session, lacking):

@@ -282,4 +282,5 @@ async def test_a_guard_that_returns_a_user_refuses_and_the_log_says_why_once(ser
     assert await admitted_tokens(SERVERS[server](user_of)) == []
     (warning,) = caplog.messages
     assert "user_of has returned an object of class str, which refuses the call" in warning
+    assert "Do not annotate it with `-> None`" in warning  # that would admit the callers for whom it finds no user
     assert "secret-ada" not in warning
