@@ -196,6 +196,27 @@ def long_polls_that_grow(events):
     return play
 
 
+def workers_whose_jobs_become_rare(jobs):
+    """Return a scene in which 60 workers poll for jobs, and wait in line once only `jobs` come in a second."""
+
+    async def play(scene):
+        queue = asyncio.Queue()
+
+        async def worker():
+            while scene.now < 20:
+                outcome = await scene.call(queue.get, 2)
+                await asyncio.sleep(scene.dice.uniform(0.1, 0.3) if outcome == "answered" else 0.01)
+
+        async def add_jobs():
+            await scene.arrive(250, 0, 4, lambda: queue.put("job"))
+            await scene.arrive(jobs, 4, 20, lambda: queue.put("job"))
+
+        await asyncio.gather(add_jobs(), *(worker() for _ in range(60)))
+
+    play.__name__ = f"workers_whose_jobs_fall_to_{jobs}"
+    return play
+
+
 HEALTHY = [
     callers_that_leave_late,
     very_different_timeouts,
@@ -206,4 +227,5 @@ HEALTHY = [
     long_polls_without_news,
     long_polls_that_one_event_wakes,
     *map(long_polls_that_grow, (0.01, 0.05, 0.35)),
+    *map(workers_whose_jobs_become_rare, (5, 15)),
 ]

@@ -44,6 +44,15 @@ async def test_an_overload_that_begins_with_a_hang_gets_its_limit_later(seed):
 
 
 @virtual_time
+async def test_a_pool_that_slows_down_under_a_steady_load_gets_its_limit(seed):
+    scene = Scene(seed)
+    database = Database(scene, 0.1)
+    scene.at(15, lambda: setattr(database, "seconds", 0.75))
+    await scene.arrive(2 * CAPACITY, 0, 60, lambda: scene.call(database.query, 5))
+    assert scene.outcomes(40, 60)["answered"] > 0.85 * CAPACITY * 20
+
+
+@virtual_time
 async def test_the_limit_ends_with_the_overload(seed):
     scene = Scene(seed)
     database = await overload(scene, 3, until=30)

@@ -5,6 +5,9 @@ for the event loop at each `await`. Expiries alone do not show that, since long 
 expire, too. A queue leaves a longer trace: first quick answers, and then more running calls, a steady flow of late
 answers, and mostly expiries. Only this trace cuts the limit. Otherwise a limit rises, or ends.
 
+Workers that poll for jobs wait in a queue, too, when jobs become rare. But their calls then come far less often than
+before, while those of an overload keep coming.
+
 A dependency that slows down by itself can leave the same trace. But then the cut brings no quick answers, so it ends
 after `TRIAL`, and is not repeated.
 """
@@ -24,6 +27,7 @@ WEIGHT = 2
 #: Late answers are steady once they have come for this part of a timeout. One event may answer many long polls at once.
 STEADY = 0.25
 #: The factor by which the running calls, and their seconds, must have grown since answers were quick.
+#: Their rate must have fallen by less.
 MORE = 1.5
 #: Of the calls that ran when answers were last quick, a cut leaves this part.
 CUT = 0.4
@@ -51,6 +55,8 @@ class MethodLimit:
         self._quick = 0  # quick answers in a row
         self._quick_crowd = inf  # the crowd at the end of the last run of quick answers; inf: no run since the last cut
         self._quick_took = 0.0  # the seconds of that run's last answer
+        self._quick_rate = 0.0  # the answers a second in such runs, averaged over about the timeout before `_quick_at`
+        self._quick_at = -inf
         self._expiries = 0  # less late answers, from 0 to RUN
         self._mostly_expire = False  # from when `_expiries` reaches RUN until it is 0 again
         self._late_took = self._timeout = 0.0  # of the last late answer
@@ -87,7 +93,7 @@ class MethodLimit:
             self.most += max(GROWTH, QUICK / max(used, QUICK / 2) - 1) if is_answered else GROWTH
         if used < QUICK:
             if is_answered:
-                self._count_quick(crowd, now - started)
+                self._count_quick(crowd, started, timeout, now)
             return
         self._quick = 0
         if is_answered:
@@ -99,12 +105,14 @@ class MethodLimit:
         elif self._expiries == RUN:
             self._mostly_expire = True
 
-    def _count_quick(self, crowd: int, took: float) -> None:
+    def _count_quick(self, crowd: int, started: float, timeout: float, now: float) -> None:
         self._quick += 1
         if self._quick < RUN:
             self.outweigh()
             return
-        self._quick_crowd, self._quick_took = crowd, took
+        self._quick_crowd, self._quick_took = crowd, now - started
+        kept = max(0.0, 1 - (now - self._quick_at) / timeout)
+        self._quick_rate, self._quick_at = kept * self._quick_rate + 1 / timeout, now
         self.late = self._expiries = 0
         self._mostly_expire = False
 
@@ -135,7 +143,8 @@ class MethodLimit:
         do_expire = self._expiries == RUN
         if now < self._ends_at:  # a limit that helps need not wait for both signs
             return have_grown or (do_expire and self._quick_crowd < inf)
-        return have_grown and do_expire
+        keep_coming = MORE * self.running / self._late_took > self._quick_rate  # by Little's law
+        return have_grown and do_expire and keep_coming
 
     def _cut(self, now: float) -> None:
         self.most = max(1, CUT * self._quick_crowd)
