@@ -116,6 +116,13 @@ def test_a_missing_store_is_created_only_on_request(tmp_path: Path) -> None:
         SqliteLogStore.open(tmp_path / "none", create=False)
 
 
+def test_no_empty_store_is_created_above_a_restored_one(tmp_path):
+    SqliteLogStore.open(tmp_path / "raft").close()
+    for _ in range(2):
+        with pytest.raises(ConfigurationError, match="in the subfolder"):
+            SqliteLogStore.open(tmp_path)
+
+
 def test_the_files_do_not_grow_with_history(tmp_path: Path) -> None:
     with SqliteLogStore.open(tmp_path) as store:
         sizes = []
