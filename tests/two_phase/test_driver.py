@@ -111,6 +111,24 @@ def test_a_participant_that_cannot_prepare_aborts_all_and_the_caller_learns_why(
     assert not any("sends abort to b" in step for step in world.steps)  # it has nothing to undo
 
 
+@pytest.mark.parametrize("refuses_abort", [False, True])
+def test_a_peer_that_rejects_prepare_with_an_error_gets_one_abort(worlds: type[World], refuses_abort: bool) -> None:
+    """Orbit-RS sends only the kind of error, which may be that of a call after its work. It may never acknowledge."""
+    heard = []
+
+    async def handle(target: AddressableReference, message: Any, *, sender: NodeId) -> None:
+        heard.append(message.kind)
+        if isinstance(message, Prepare) or refuses_abort:
+            raise ClusterError("the mail server has no leader", peer="b")
+
+    async def story(world: World) -> None:
+        world.nodes["b"].driver.handle = handle  # type: ignore[method-assign]
+        await world.commit()
+
+    assert worlds().run(story).outcome == "aborted"
+    assert heard == ["prepare", "abort"]
+
+
 @pytest.mark.parametrize(
     ("plan", "outcome"),
     [

@@ -2,11 +2,13 @@
 
 import asyncio
 from dataclasses import dataclass
+from datetime import timedelta
 
 import pytest
 
 from orbit_lite import ActorContext, AddressableReference, OrbitError, OrbitNode, TransactionAborted, actor, workflow
-from orbit_lite.model import Int32Key, KeyKind, Prepare
+from orbit_lite.errors import Executed
+from orbit_lite.model import Commit, Int32Key, KeyKind, Prepare, TransactionId, TransactionOperation
 from orbit_lite.services.transactions import sender
 from orbit_lite.services.transactions._key_kinds import kinds_metadata
 
@@ -190,3 +192,15 @@ async def test_a_node_prepares_its_own_types_before_its_directory_lists_them(clu
     await pay(shop, 7)
     monkeypatch.undo()  # the actor needs a home again
     assert await balances(bank, 7) == [1]
+
+
+async def test_an_order_that_was_carried_out_does_not_say_no_if_its_answer_is_refused(clusters):
+    """The shop refuses the vote and the acknowledgement, since it does not conduct this transaction."""
+    bank, shop = clusters
+    account, transaction = AddressableReference.of("Account", "x"), TransactionId.new(shop.node_id)
+    credit = TransactionOperation("1", account, "credit", [5])
+    for order in Prepare(transaction, [credit], timedelta(seconds=30)), Commit(transaction):
+        with pytest.raises(OrbitError, match="has no part in a transaction") as raised:
+            await shop.sender.send_message(account, order)
+        assert raised.value.executed is Executed.MAYBE
+    assert await balances(bank, "x") == [5]

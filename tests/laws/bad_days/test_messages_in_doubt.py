@@ -241,6 +241,18 @@ async def test_a_peer_that_sends_only_text_is_believed_only_that_it_lacks_the_ta
     assert (type(error), error.executed) == (AddressableNotFound, executed)
 
 
+async def test_a_clear_bit_of_an_earlier_release_proves_nothing(bank, monkeypatch):
+    """0.14.0 leaves the bit clear for an error that a handler has let pass after its work."""
+
+    def send_doubts(failures):
+        current_call().add_trailing_metadata({"orbit-may-have-run-bin": b"\x01"})
+
+    monkeypatch.setattr("orbit_lite.services.transactions.service.send_doubts", send_doubts)
+    await bank.start(raising(NetworkError))
+    result = await missed((await bank.sender()).broadcast_message([ALICE, BOB], COMMIT))
+    assert [one.error.executed for one in result.failed] == [MAYBE, MAYBE]
+
+
 @pytest.mark.parametrize("deliver", [send, broadcast])
 async def test_a_message_that_is_not_admitted_has_not_run(bank, deliver):
     await bank.start(raising(ProposalLost), admit=lambda sender, message: False)
