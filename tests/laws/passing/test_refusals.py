@@ -26,7 +26,7 @@ from orbit_lite import (
     grpcio,
 )
 from orbit_lite.errors import ClusterError, DrainingError
-from orbit_lite.raft import ProposalLost
+from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.rpc import (
     BlockingChannel,
     PermissionDenied,
@@ -224,6 +224,29 @@ async def sending_a_copy(call):
 async def test_an_interceptor_follows_the_rule_of_a_handler(scene, way, interceptor, executed):
     payments = Service(refusing(Unavailable("not now")), way=way)
     assert (await scene.failure(payments, retries=False, interceptors=[interceptor])).executed is executed
+
+
+@asynccontextmanager
+async def auditing(call):
+    try:
+        yield
+    finally:
+        raise Unauthenticated("the token for the audit log has expired")
+
+
+@pytest.mark.parametrize(
+    ("work", "interceptor", "executed"),
+    [
+        (nothing, auditing, MAYBE),
+        (raising(ProposalLost("no majority")), auditing, MAYBE),
+        (raising(NotLeader("not here")), observing, NO),
+    ],
+    ids=["after its work", "after its failure", "around its refusal"],
+)
+async def test_an_interceptor_cannot_take_back_the_work_of_a_members_service(scene, work, interceptor, executed):
+    """A follower proposes a command again if the leader says NO."""
+    proposals = Service(work, "/orbit.lite.RaftPeer/Propose")
+    assert (await scene.failure(proposals, retries=False, interceptors=[interceptor])).executed is executed
 
 
 # ---------------------------------------------------------------- other servers

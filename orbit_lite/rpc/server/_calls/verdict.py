@@ -4,7 +4,8 @@ Once an interceptor or a handler has begun, no status says NO, whatever its erro
 from another call. Only `CallContext.refuse` takes that back. The caller sees only the address of this server, so the
 log must name an inner call that has failed.
 
-The services that members of a cluster call forward errors on purpose. They say themselves whether a call has run.
+The services that members of a cluster call forward errors on purpose. They say themselves whether a call has run, but
+no interceptor can say NO once they have worked.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ class _Call(Protocol):
     """The part of `ServerCall` that these rules read."""
 
     method: Method
+    _has_worked: bool
     _may_have_run: bool
     _served: ServedMethod
 
@@ -71,7 +73,7 @@ def with_verdict(call: _Call, reply: StatusReply, added: Headers) -> tuple[Statu
     if concluded(whole) is not Executed.NO:
         return reply, added
     path, others = call.method.path, tuple(pair for pair in added if pair not in ours)
-    if call._may_have_run and not path.startswith(_FORWARDERS):
+    if call._may_have_run and (call._has_worked or not path.startswith(_FORWARDERS)):
         return saying(whole, Executed.MAYBE), others
     return refusing(whole, path), others
 
