@@ -106,6 +106,16 @@ def test_a_backup_fails_if_it_could_lose_or_invent_a_write(orbit: Orbit, data_di
     assert orbit(*arguments, "--all", "--json").document["through"] == 6
 
 
+def test_a_nodes_own_last_entries_prevent_no_backup(orbit: Orbit, data_dir: Path, tmp_path: Path) -> None:
+    """The last nodes of a cluster to stop have no majority for their leases."""
+    tick = LiteCommand(LiteKind.DIRECTORY, "", 0, b'{"elapsed_ms":0,"op":"tick","term":3}')
+    with SqliteLogStore.open(data_dir / "raft") as store:
+        store.save(entries=[LogEntry(3, 6, tick)])
+    told = orbit("backup", tmp_path / "backup", "--data-dir", data_dir, "--json")
+    assert told.status == 0
+    assert (told.document["through"], told.document["left_out"]) == (3, [4, 6])
+
+
 def test_a_backup_ends_with_what_is_committed_and_says_what_it_leaves_out(
     orbit: Orbit, data_dir: Path, tmp_path: Path
 ) -> None:
