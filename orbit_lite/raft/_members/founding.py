@@ -4,7 +4,8 @@ An empty store cannot tell a new cluster from a lost disk. So its node begins wi
 cannot campaign. The first founder by name saves the other founders' stores, and then writes the first entry. The others
 follow when they find their own stores there, and take that founder's `max_sessions`.
 
-A founder of 0.14.0 or earlier writes the first entry at once. The others then get that entry when it leads.
+A founder of 0.14.0 or earlier writes the first entry at once. The others follow once it has seen their stores, or
+get that entry when it leads.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class Founding:
 
     Attributes:
         wake: is called when the core has new work for the driver.
-        can_join: whether the node asks by itself to be added. If so, this ends when it finds that the cluster exists.
+        can_join: whether the node asks by itself to be added. If so, it may do that once the cluster exists.
     """
 
     peers: Peers
@@ -59,11 +60,12 @@ class Founding:
         self._id = founding_id(self.peers.cluster_id, self.founders, self.peers.store.store_id)
         self._awaited = list(self._others)  # until the first question to each has ended
         self._reason = "it has just begun to ask the other founders"
+        self._is_joining = False
 
     @property
     def waits(self) -> str:
         """Why the node has not founded its cluster yet, or "" if it no longer waits for the founders."""
-        if not self._is_needed():
+        if self._is_joining or not self._is_needed():
             return ""
         return f"the founder {self._awaited[0]} has not answered yet" if self._awaited else self._reason
 
@@ -111,7 +113,10 @@ class Founding:
         begun = [said for said in answers.values() if said.members]
         strangers = [said for said in begun if not self._counts_this_store(said)]
         if strangers:
-            return "" if self.can_join else f"{strangers[0].node_id} has a cluster, {_NOT_ADDED}"
+            self._is_joining = self.can_join
+            # A founder that has not seen this store yet may need its vote, before there is a leader to ask.
+            is_awaited = all(said.members.get(str(self._core.node_id)) == "" for said in strangers)
+            return "" if self.can_join and not is_awaited else f"{strangers[0].node_id} has a cluster, {_NOT_ADDED}"
         if begun:  # from now on, a silent founder holds up nobody
             stores = {node_id: begun[0].members.get(str(node_id), "") for node_id in self._others}
             return await self._found(stores, begun[0].max_sessions)

@@ -18,7 +18,9 @@ from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
 from orbit_lite.raft import ClusterMismatch, JoinRefused, NotLeader, RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
+from orbit_lite.storage import SqliteLogStore
 from relay import Relay
+from tests.laws.members.cluster import founded_store
 
 
 @actor("Greeter")
@@ -137,6 +139,19 @@ async def test_seeds_with_empty_folders_found_nothing_until_all_have_answered(re
         assert not first.readiness().is_ready
         async with third:
             await addresses(first, first, second, third)
+
+
+async def test_seeds_follow_a_founder_that_has_begun_without_knowing_their_stores(reserve_port, tmp_path) -> None:
+    """A founder of 0.14.0 begins at once, and needs the vote of a founder that still has an empty folder."""
+    ports = {name: reserve_port() for name in ("n1", "n2", "n3")}
+    seeds = ",".join(f"{name}@http://127.0.0.1:{port}" for name, port in ports.items())
+    SqliteLogStore.initialise(tmp_path / "n1" / "raft", founded_store(list(map(NodeId, ports))).load())
+    first, second, third = (
+        OrbitNode(config(name, port=port, raft=True, seed_nodes=seeds, data_dir=tmp_path / name))
+        for name, port in ports.items()
+    )
+    async with second, third, first:
+        await addresses(first, first, second, third)
 
 
 async def test_a_node_that_can_never_join_ends_and_says_why() -> None:
