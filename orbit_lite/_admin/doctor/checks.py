@@ -212,6 +212,10 @@ _Found = Iterator[tuple[Verdict, str, str]]
 def _quorum(cluster: _Cluster) -> _Found:
     if cluster.raft is None:
         return
+    if not cluster.raft.members and cluster.raft.waits:
+        fix = "start the nodes that it waits for, and check their addresses"
+        yield Verdict.BAD, f"{cluster.raft.node_id} has no cluster yet: {cluster.raft.waits}", fix
+        return
     voters, needed = cluster.voters, len(cluster.voters) // 2 + 1
     away = [name for name in voters if not cluster.takes_part(name)]
     there = len(voters) - len(away)

@@ -90,6 +90,14 @@ def test_without_a_majority_nothing_can_be_saved_and_its_consequences_are_no_fin
     assert "remove" not in found["members"].fix, "which needs a majority"
 
 
+def test_a_node_that_has_no_cluster_yet_says_what_it_waits_for() -> None:
+    founder = patient(A, members="", leader=None)
+    assert founder.raft is not None
+    found = wrong(replace(founder, raft=replace(founder.raft, waits="the founder b does not answer")))["quorum"]
+    assert found.verdict is Verdict.BAD
+    assert found.evidence == f"{A} has no cluster yet: the founder b does not answer"
+
+
 def test_a_member_that_is_down_is_bad_although_the_cluster_works() -> None:
     found = wrong(patient(A, contact(B), gone(C)), patient(B, contact(A), gone(C)), down(C))
     assert found["quorum"].verdict is Verdict.ADVICE
