@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
+from orbit_lite._actors.turns.unserved import Interrupted
 from orbit_lite.actors import ActorAccess, ActorContext, actor, read_only
 from orbit_lite.errors import InternalError, OrbitError
 from orbit_lite.testing.simulation.actors._programs import contents, queries
@@ -226,7 +227,13 @@ class Interpreter:
 
     async def forget(self, step: Step) -> None:
         """Run the body in a task that nobody awaits."""
-        self.start(self.catch(step))
+        self.start(self._forgotten(step))
+
+    async def _forgotten(self, step: Step) -> None:
+        try:
+            await self.catch(step)
+        except* Interrupted:  # it ends the tasks of a method whose transaction runs again
+            pass
 
     async def gather(self, step: Step) -> None:
         """Run the steps within `step` concurrently, as `asyncio.gather` does: if one fails, the others go on.
