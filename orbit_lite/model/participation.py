@@ -58,8 +58,8 @@ class Held:
             numbers, the node has lost the locks between those replies.
         change: the attempt's changes to the actor so far; None if the actor is not durable.
         turn: numbers the attempt's calls to this actor, in the order in which they ran. Replies may arrive out of
-            order, so use the `change` of the reply with the highest `turn`. It is 0 if the call failed, and so did not
-            change the actor.
+            order, so use the `change` of the reply with the highest `turn`. It is 0 if the call did not change the
+            actor, and `change` then writes nothing. Release 0.14.0 sends 0 only for a call that has failed.
         flaw: a reason why the transaction must not commit, even if the transaction's function catches the call's error.
             Empty if there is none.
     """

@@ -3,6 +3,7 @@
 import asyncio
 import uuid
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -30,6 +31,8 @@ from orbit_lite.rpc import Unavailable
 
 #: The effects outside the cluster.
 EFFECTS = Counter()
+#: The running node.
+NODES = []
 LISTED = {
     "Unavailable": lambda: Unavailable("no bank"),
     "TransactionAborted": lambda: TransactionAborted("no bank", retryable=True),
@@ -99,6 +102,13 @@ class Account:
             EFFECTS["refund"] += 1
             raise
 
+    async def give_and_fail(self, way: str) -> None:
+        if way == "enlist":
+            NODES[0].enlist(AddressableReference.of("Stock"), "take", "tea")
+        else:
+            await self.context.actor(Account, "bob").add(1 if way == "change" else 0)
+        raise InvocationFailed.because("insufficient funds")
+
     async def fail(self, kind: str) -> None:
         EFFECTS["charge"] += 1
         raise LISTED[kind]()
@@ -159,7 +169,9 @@ def place(request, tmp_path):
 @pytest.fixture
 async def node(place):
     async with OrbitNode(port=0, actors=[Account], **place) as node:
+        NODES.append(node)
         yield node
+        NODES.clear()
 
 
 @pytest.fixture
@@ -319,6 +331,21 @@ async def test_false_from_prepare_is_a_refusal(node):
         await node.transact(buy, "False")
     assert await balances(node, "ann") == [-2]
     assert stock.calls in (["prepare"], ["prepare", "abort"])
+
+
+async def test_no_part_of_a_failed_method_commits_if_its_error_is_caught(node, client):
+    async def catch(access, way):
+        await access.actor(Account, "bob").add(10)
+        with suppress(InvocationFailed):
+            await access.actor(Account, "ann").give_and_fail(way)
+
+    node.two_phase.add("Stock", stock := Stock(None))
+    for access in (node, client):
+        await access.transact(catch, access, "read")
+        for way in ("change", "enlist"):
+            with pytest.raises(TransactionAborted, match="give_and_fail has failed after it had changed"):
+                await access.transact(catch, access, way)
+    assert (await balances(node, "bob"), stock.calls) == ([20], [])
 
 
 async def test_an_enlisted_method_changes_no_other_actor(node):

@@ -12,6 +12,7 @@ import enum
 from collections import Counter
 from dataclasses import replace
 
+from orbit_lite._actors.transactions.call_tree import CallTree
 from orbit_lite.errors import Executed, InternalError, TimeoutError, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, Outcome, TransactionContext
 from orbit_lite.model._limits import transaction_problem
@@ -82,6 +83,7 @@ class Coordinator:
         state: the attempt's current state.
         flaw: why the attempt cannot commit although it runs; empty if it can.
         homes: the nodes known to hold locks for the attempt, each with the number that identifies its locks.
+        calls: which call has made which, and what became of them.
     """
 
     def __init__(self, attempt: TransactionContext, tally: Counter[State]) -> None:
@@ -93,6 +95,7 @@ class Coordinator:
         self.homes: dict[NodeId, int] = {}
         self._held: dict[AddressableReference, Held] = {}
         self._open_calls = 0
+        self.calls = CallTree()
         #: Why the attempt must not write to the log, although it may end as a read. Empty if it may write.
         self.write_problem = ""
         #: The nested transactions with ids. A result is empty until its transaction has ended.
@@ -132,13 +135,14 @@ class Coordinator:
             raise self.refusal()
         self._open_calls += 1
 
-    def end_call(self, held: Held | None, flaw: str = "") -> bool:
+    def end_call(self, held: Held | None, flaw: str = "", caller: str = "") -> bool:
         """Note that an actor call of the transaction's attempt has ended.
 
         Args:
             held: the called actor's report of the attempt's lock on it, and of its uncommitted change. None if the call
                 did not reach the actor.
             flaw: if it is unknown what the call has done, the reason for that; otherwise empty.
+            caller: the id of the call whose method has made this call, if any.
 
         Returns:
             Whether the actor's node must be told to roll back, because the attempt has ended meanwhile.
@@ -148,8 +152,17 @@ class Coordinator:
             return held is not None
         self._note(flaw)
         if held is not None:
+            if caller and self._is_change(held):
+                self.calls.note_change(caller)
             self.hold(held)
         return False
+
+    def _is_change(self, held: Held) -> bool:
+        """Return whether the call of this report has changed its actor, perhaps back to the saved state."""
+        if not held.turn or held.change is None:
+            return False
+        earlier = self._held.get(held.change.actor, held).change or held.change
+        return any(change.version != change.read for change in (held.change, earlier))
 
     def _note(self, flaw: str) -> None:
         if flaw and self.flaw in ("", CANCELLED):
@@ -238,6 +251,9 @@ class Coordinator:
             raise self.refusal()
         if self._open_calls:
             self.spoil(f"its function returned before {self._open_calls} of its calls had: await all of them")
+            raise self.refusal()
+        if problem := self.calls.problem():
+            self.spoil(problem)
             raise self.refusal()
         changes = tuple(held.change for held in self._held.values() if held.change is not None)
         nested = tuple(inner for inner in self.nested.values() if inner.id != self.attempt.id)

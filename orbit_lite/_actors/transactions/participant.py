@@ -28,7 +28,9 @@ async def take_part(cell: Cell, locks: Locks, call: ActorCall) -> Tentative:
 
 
 def _tentative(cell: Cell, locks: Locks, result: object, name: str) -> Tentative:
-    return Tentative.of(render_json(result, name), _held(cell, locks, cell.calls + 1))
+    text = render_json(result, name)
+    has_changed = cell.durable is not None and cell.durable.take_news()
+    return Tentative.of(text, _held(cell, locks, cell.calls + 1 if has_changed else 0))
 
 
 def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> Held:
@@ -38,7 +40,7 @@ def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> 
         cell: the locked actor.
         locks: the locks of this node.
         turn: a sequence number. Of several reports about one actor, the coordinator keeps that with the highest number.
-            It is 0 if the call has not returned.
+            It is 0 if the call has not returned, or has not changed the actor.
         change: the change to report. By default it is taken from the actor.
     """
     holder = cell.mailbox.holder

@@ -46,6 +46,7 @@ class Activation:
         "answers",
         "buffer",
         "epoch",
+        "is_reported",
         "keys",
         "repeated",
         "saved",
@@ -71,6 +72,8 @@ class Activation:
         self.keys: ActorKeys | None = None
         #: Answers that the next change saves besides its own; see `DurableTurn.within_turn`.
         self.answers = _NOTHING
+        #: Whether the reply to a transaction's call has carried all changes that were kept.
+        self.is_reported = True
         self._kept = 0  # how many items of `_later` are from successful calls
         self.repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
@@ -126,6 +129,7 @@ class Activation:
             state: the encoded state, or None if the call deleted the actor's record.
         """
         self.state = state
+        self.is_reported = False
         self._kept = len(self._later)
         self.buffer.keep()
 

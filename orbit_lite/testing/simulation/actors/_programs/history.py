@@ -79,6 +79,7 @@ class Call:
     Attributes:
         run: if the call is part of a transaction, the record of that execution of the transaction's function.
         veto: why the call must not take effect, or "" if it may.
+        caller: the execution of the method that makes the call, if a transaction has called that method.
     """
 
     number: int
@@ -87,6 +88,7 @@ class Call:
     veto: str = ""
     turns: list[Turn] = field(default_factory=list)
     is_cancelled: bool = False
+    caller: Turn | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -181,6 +183,7 @@ class History:
         self._units: dict[int, Unit] = {}
         self._changes: list[Change] = []
         self._runs: list[Run] = []
+        self._callers: dict[int, Turn] = {}  # by the number of a change, the `caller` of the call that has made it
         self._at_risk: list[tuple[Unit, Call]] = []  # the changes of tasks that the cancelling of a call may undo
         self._running: dict[str, list[Turn]] = {key: [] for key in KEYS}
 
@@ -218,6 +221,8 @@ class History:
         call = self.new_call(step, run, veto)
         if run is not None:
             run.attempt.transact.keys.add(step.key)
+            if place.turn is not None and place.turn.call.run is not None and not place.turn.is_over:
+                call.caller = place.turn
         self._note(_name_of(place), f"begins call #{call.number} of {step.key}")
         try:
             with self._within(place.function):
@@ -373,6 +378,8 @@ class History:
         if turn.call.run is None:
             change.may += [run.unit for transact in turn.transacts if transact.end is None for run in transact.runs]
             turn.changes.append(change)
+        elif turn.call.caller is not None:
+            self._callers[number] = turn.call.caller
         return change
 
     # ------------------------------------------------------------ transactions
@@ -503,6 +510,12 @@ class History:
                 run.unit.forbid("it never returned")
         for unit, call in self._at_risk:
             unit.is_confirmed &= not call.is_cancelled
+        for number in sorted(self.saved & self._callers.keys()):
+            caller: Turn | None = self._callers[number]
+            while caller is not None:
+                if caller.has_raised:
+                    self.fail("rollback", f"change #{number} is saved, but {caller.unit}, which caused it, raised")
+                caller = caller.call.caller
         for rule, problem in broken_rules(self._units.values(), self._changes, self.saved):
             self.fail(rule, problem)
 
