@@ -76,7 +76,8 @@ def _which_kind(actor_type: str, key: str) -> str:
     meaning, kind = ("no key", "none") if key == "-" else (f"the number {key}", "int64")
     return (
         f'{quote(actor_type)} {key} could mean {meaning} or the text "{key}", which are different actors: add '
-        f"--key-kind {kind} or --key-kind string, or declare the kind, as in @actor(…, key=KeyKind.{kind.upper()})"
+        f"--key-kind {kind} or --key-kind string. If all keys of the type have one kind, you can declare it instead, "
+        f"as in @actor(…, key=KeyKind.{kind.upper()}) with KeyKind from orbit_lite.model"
     )
 
 

@@ -267,7 +267,12 @@ def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("words", nargs=-1, required=True, metavar="KEY METHOD [ARGS]...", callback=shown)
 @key_kind_option
-@click.option("--id", default="", metavar="ID", help="The run's id. If the actor has such a run, nothing starts.")
+@click.option(
+    "--id",
+    default="",
+    metavar="ID",
+    help="The run's id. If the actor has such a run, nothing starts, and other arguments are an error.",
+)
 @click.option(
     "--keys", type=UserPath(allow_dash=True), metavar="FILE", help="In place of KEY: one key a line, or - for stdin."
 )
