@@ -10,6 +10,7 @@ from typing import Any, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast
 from uuid import UUID
 
 from orbit_lite._actors import workflows
+from orbit_lite._actors.calls.scheduled_work import JobLaunch, current_job_launch
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.declaring import place_of
 from orbit_lite._actors.reference import ActorContext
@@ -106,14 +107,14 @@ class Job(Generic[_Parameters, _Result]):
         start = self._start(self._caller(context), args, keywords)
         if context is not None:
             return await workflows.primitives.launch_job(context, start, [self._id, *args], keywords)
-        return WorkflowRun(start.target, await self._save(start))
+        return await self._save(start)
 
     def launch_sync(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> BlockingRun[_Result]:
         """Start a run from synchronous code, and return its handle once a node has saved it. See `launch`."""
         refuse_blocking()
         route = self._router.route_to(self.name)
         start = self._start(route.caller, args, keywords)
-        return BlockingRun(WorkflowRun(start.target, route.wait(lambda: self._save(start))), route)
+        return BlockingRun(route.wait(lambda: self._save(start)), route)
 
     def run(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> Coroutine[Any, Any, _Result]:
         """Start a run, and return its result. In a workflow the run is a child, and is cancelled with its parent."""
@@ -157,12 +158,16 @@ class Job(Generic[_Parameters, _Result]):
                 error.add_note("A parameter without an annotation takes only JSON values.")
             raise
 
-    async def _save(self, start: Launch) -> str:
+    async def _save(self, start: Launch) -> WorkflowRun[_Result]:
+        outer = current_job_launch.set(JobLaunch(start.target.reference, has_random_key=self._id is None))
         try:
-            return await start.save()
+            run_id = await start.save()  # the retry of a scheduled call gets the id of its earlier launch
         except (AddressableNotFound, ConnectError) as error:
             error.add_note(f"A launch needs a running node that hosts the job {self.name}: see `orbit-lite serve`.")
             raise
+        finally:
+            current_job_launch.reset(outer)
+        return WorkflowRun(start.target.for_run(run_id), run_id)
 
     def __repr__(self) -> str:
         return f"<Job {self.name}>"

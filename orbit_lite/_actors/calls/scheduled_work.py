@@ -6,18 +6,22 @@ method that the scheduled call reaches, on any node, since that method may be th
 
 A call that has changed nothing is made again, so that a retry sees what is new. Only the callee's node knows that, and
 says it by `INERT` after the result. A call with other arguments is another call.
+
+A call is also made again if the failing method has undone it, or has seen the job fail that the call has launched.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections import ChainMap, Counter
 from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, cast
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.cell import Cell, Surroundings
@@ -25,7 +29,7 @@ from orbit_lite._actors.idempotency import call_digest
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments, render_json, split_stamps
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError
-from orbit_lite.model import Json, JsonText, Records
+from orbit_lite.model import AddressableReference, Json, JsonText, Records
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model.records import TOO_MANY_CALLS, delivery_of
 
@@ -37,6 +41,17 @@ INERT: Final = "\t"
 _PIECE: Final = 2_000
 #: Seconds for which a failed call's error waits until its calls are saved, and between two tries to save them.
 _PAUSE: Final = 1.0
+
+
+class JobLaunch(NamedTuple):
+    """The launch of a job. If the user has chosen no id, the key of its actor is random, and differs in a retry."""
+
+    actor: AddressableReference
+    has_random_key: bool
+
+
+#: The launch of a job that the running code awaits.
+current_job_launch: ContextVar[JobLaunch | None] = ContextVar("orbit_lite.job_launch", default=None)
 
 
 def is_inert(result: JsonText) -> bool:
@@ -75,7 +90,8 @@ class ScheduledWork:
         except BaseException as error:
             made.has_committed = call.has_counted
             is_done = call.has_counted and not path  # a scheduled call is not retried after its own transaction
-            if made.has_effects and not is_done and self.may_save():
+            made.note_failure(error)
+            if made.has_news and not is_done and self.may_save():
                 task = self._save_soon(delivery, made)
                 if isinstance(error, Exception):  # so that a drain waits for it
                     await asyncio.wait([task], timeout=_PAUSE)
@@ -107,12 +123,16 @@ class _Sent:
     Attributes:
         key: the same for equal calls of one method.
         ended: is done once the call has returned or raised.
+        handled: the exception that the method was handling when it made the call.
+        is_cleanup: whether the method has failed with that exception.
         result: the result as JSON text; empty while there is no reply.
     """
 
     call: ActorCall
     key: str
     ended: asyncio.Future[None]
+    handled: BaseException | None
+    is_cleanup: bool = False
     result: str = ""
 
 
@@ -143,8 +163,15 @@ class _MadeCalls:
         #: The next time of a repeating call, which tells its rounds apart.
         self.round = 0
         self._earlier: Mapping[str, str] | None = None
-        #: By key, how many of the earlier results the method has got.
+        #: By key, how many of the earlier entries the method has passed. An empty entry is a result that was dropped.
         self._used = Counter[str]()
+        #: By actor, the earlier results that the method has got, by their entries' names.
+        self._skipped: dict[AddressableReference, dict[str, str]] = {}
+        #: The actors of the jobs that the method has launched, and those whose jobs it has seen fail.
+        self._jobs: set[AddressableReference] = set()
+        self._failed_jobs: set[AddressableReference] = set()
+        #: The exception that the method's caller is handling, if both run in one task.
+        self._outer_error = sys.exception()
         self._sent: dict[_Sent, None] = {}
         self.has_committed = False
         #: What a failed method adds to the row, once `is_complete` is set.
@@ -159,7 +186,22 @@ class _MadeCalls:
     @property
     def has_skipped(self) -> bool:
         """Whether the method has got an earlier result in place of a call."""
-        return bool(self._used)
+        return bool(self._skipped)
+
+    @property
+    def has_news(self) -> bool:
+        """Whether the row must change if this attempt fails."""
+        return self.has_effects or bool(self._failed_jobs)
+
+    def note_failure(self, error: BaseException) -> None:
+        """Mark the calls that the method has made while it handled `error`, or an exception that has led to that."""
+        chain: set[int] = set()
+        link: BaseException | None = error
+        while link is not None and link is not self._outer_error and id(link) not in chain:
+            chain.add(id(link))
+            link = link.__context__ or link.__cause__
+        for sent in self._sent:
+            sent.is_cleanup = id(sent.handled) in chain
 
     async def refuse_if_committed(self, call: ActorCall) -> None:
         """Raise InvocationFailed if the method has failed in an earlier attempt after a transaction had committed."""
@@ -170,19 +212,31 @@ class _MadeCalls:
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         """Return the result that an earlier attempt has got for this call, or else make the call by `send`."""
         if call.method.endswith(("$status", "$wait")):
-            return await send()
+            view = await send()
+            if call.reference in self._jobs and _field(view, "status") == "failed":
+                self._failed_jobs.add(call.reference)
+            return view
         call.identify()  # also if it is skipped, so that the later calls keep their ids
-        key = self._key(f"{actor_to_text(call.reference)} {_digest_of(call)}")
+        actor = call.reference
+        launch = current_job_launch.get()
+        is_job = launch is not None and launch.actor == actor
+        has_random_key = launch == (actor, True)
+        callee = actor.addressable_type if has_random_key else actor_to_text(actor)
+        key = self._key(f"{callee} {_digest_of(call, has_random_id=has_random_key)}")
         earlier = await self._load()
-        result = _joined(earlier, f"{key}{self._used[key]}")
+        name, result = self._next_result(earlier, key)
+        if result and has_random_key:
+            actor = AddressableReference.of(callee, _field(parse_result(result), "id"))
+        if is_job:
+            self._jobs.add(actor)
         if result:
-            self._used[key] += 1
+            self._skipped.setdefault(actor, {})[name] = result
             return parse_result(result)
         if TOO_MANY_CALLS in earlier:
             raise InvocationFailed.because(
                 "an earlier attempt has made too many calls to save, so a retry might repeat them: schedule it again"
             )
-        sent = _Sent(call, key, asyncio.get_running_loop().create_future())
+        sent = _Sent(call, key, asyncio.get_running_loop().create_future(), sys.exception())
         self._sent[sent] = None
         try:
             value = await send()
@@ -198,6 +252,14 @@ class _MadeCalls:
             return value
         finally:
             sent.ended.set_result(None)
+
+    def _next_result(self, earlier: Mapping[str, str], key: str) -> tuple[str, str]:
+        """Return the name and the text of the next earlier result for `key`. The text is empty if there is none."""
+        while (name := f"{key}{self._used[key]}") in earlier:
+            self._used[key] += 1
+            if result := _joined(earlier, name):
+                return name, result
+        return "", ""
 
     async def save(self) -> None:
         """Add the calls of this attempt to the scheduled call's row, once they have ended. It outlasts an outage."""
@@ -222,10 +284,19 @@ class _MadeCalls:
         if not all(sent.result for sent in self._sent):
             await records.read([], is_fresh=True)
         entries = {self._key("transaction"): "null"} if self.has_committed else {}
-        counts = self._used.copy()
+        results = {}
         for sent in self._sent:
             result = sent.result or await records.answer(sent.call.reference, sent.call.id)
             if result and failure_in(result) is None:
+                results[sent] = result
+        changed = self._skipped.keys() | {sent.call.reference for sent in results if not sent.is_cleanup}
+        undone = changed & {sent.call.reference for sent in results if sent.is_cleanup} | self._failed_jobs
+        for actor in undone:
+            for name, result in self._skipped.get(actor, {}).items():
+                entries |= dict.fromkeys(reversed(_pieces(name, result)), "")
+        counts = self._used.copy()
+        for sent, result in results.items():
+            if sent.call.reference not in undone:
                 entries |= _pieces(f"{sent.key}{counts[sent.key]}", result)
                 counts[sent.key] += 1
         return entries
@@ -237,10 +308,9 @@ class _MadeCalls:
                 unsaved = list(takewhile(lambda other: other is not self, self._unsaved.get(self._delivery, ())))
                 for other in unsaved:
                     await other.is_complete.wait()
-                if self._is_retry:
-                    await self._records.read([], is_fresh=True)
-                self.round, saved = await self._records._made_calls(*self._delivery)  # noqa: SLF001
-                self._earlier = ChainMap(dict(saved), *(one.entries for one in unsaved if one.round == self.round))
+                self.round, saved = await self._records._made_calls(*self._delivery, is_retry=self._is_retry)  # noqa: SLF001
+                newer = [one.entries for one in reversed(unsaved) if one.round == self.round]
+                self._earlier = ChainMap(*newer, dict(saved))
             return self._earlier
 
     def _key(self, what: str) -> str:
@@ -260,12 +330,17 @@ def _has_code(cell: Cell, call: ActorCall) -> bool:
     return text.startswith(methods.wrapping) if isinstance(text, str) else text.startswith(methods.wrapping.encode())
 
 
-def _digest_of(call: ActorCall) -> str:
+def _digest_of(call: ActorCall, *, has_random_id: bool = False) -> str:
     text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
     if call.method.endswith("$start"):  # the names of a run's arguments may change with a deploy
         run_id, arguments, *options = parse_arguments(text)
-        text = render_arguments([run_id, split_stamps(str(arguments))[0], *options])
+        text = render_arguments([None if has_random_id else run_id, split_stamps(str(arguments))[0], *options])
     return call_digest(call.method, text)
+
+
+def _field(view: Json, name: str) -> str:
+    """Return a field of the reply to a request about a run."""
+    return cast(dict[str, str], view)[name]
 
 
 def _pieces(key: str, result: str) -> dict[str, str]:
