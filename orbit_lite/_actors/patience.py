@@ -35,6 +35,10 @@ _MIN_PAUSE: Final = 0.1
 _MAX_PAUSE: Final = 5.0
 #: How often a call is made again that was lost with a node. The call may be what ends nodes.
 _MAX_LOSSES: Final = 1
+#: Seconds until then. The lost node can restart meanwhile, so that a second crash leaves a majority.
+_PAUSE_AFTER_LOSS: Final = 30.0
+#: Seconds between two looks whether the attempt has ended during a pause.
+_LOOK: Final = 1.0
 
 
 @dataclass(slots=True)
@@ -67,10 +71,13 @@ class Tries:
     def pause_after(self, error: OrbitError, now: float) -> float | None:
         """Record a failed try. Return the seconds until the next one, or None if the request fails with `error`."""
         may_have_run = error.executed is not Executed.NO
+        losses = self.losses
         if (self.is_transaction and may_have_run) or not self._may_pass(error, now, may_have_run=may_have_run):
             return None
         self.may_have_run |= may_have_run
         self.since = min(self.since, now)
+        if self.losses > losses:
+            return _PAUSE_AFTER_LOSS
         return min(max((now - self.since) / 10, _MIN_PAUSE), _MAX_PAUSE)
 
     def _may_pass(self, error: OrbitError, now: float, *, may_have_run: bool) -> bool:
@@ -116,12 +123,18 @@ class Patience:
                 return await _try(request, tries)
             except OrbitError as error:
                 pause = None if self._is_over() else tries.pause_after(error, clock())
-                if pause is None:
+                if pause is not None:
+                    self._extend(clock() - began + pause)
+                    await self._rest(pause)
+                if pause is None or self._is_over():
                     if tries.may_have_run and error.executed is Executed.NO:
                         error.executed = Executed.MAYBE
                     raise
-            self._extend(clock() - began + pause)
-            await asyncio.sleep(pause)
+
+    async def _rest(self, seconds: float) -> None:
+        while seconds > 0 and not self._is_over():
+            await asyncio.sleep(min(seconds, _LOOK))
+            seconds -= _LOOK
 
 
 def held(args: Sequence[Json]) -> Sequence[Json]:

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite import AddressableNotFound, InvocationFailed, Jobs, actor
 from orbit_lite._actors.call import current_call
-from orbit_lite._actors.patience import Tries
+from orbit_lite._actors.patience import Patience, Tries
 from orbit_lite.errors import ConnectError, ConnectionLost, DrainingError, TransactionInDoubt
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -107,6 +107,25 @@ async def test_a_call_outlasts_the_crash_of_its_node(cluster, is_durable):
         launches += 1
         assert await shop.invoice.using(id=launches).run(launches) == 1
     assert shop.counts == {"mail": launches, "render": launches + 1}
+
+
+@pytest.mark.parametrize("ends_meanwhile", [False, True])
+@virtual_time
+async def test_a_lost_call_gives_its_node_time_to_restart(ends_meanwhile):
+    """If the call has ended that node, a second crash would else cost a cluster of three its majority."""
+    clock, times = asyncio.get_running_loop().time, []
+
+    async def crash():
+        times.append(clock())
+        raise ConnectionLost("")
+
+    with pytest.raises(ConnectionLost):
+        await Patience(lambda: ends_meanwhile and clock() > times[0] + 3).outlast(crash, Tries())
+    if ends_meanwhile:
+        assert len(times) == 1
+        assert clock() < times[0] + 5
+    else:
+        assert times == [times[0], pytest.approx(times[0] + 30)]
 
 
 def pauses(errors, **options):
