@@ -79,10 +79,7 @@ class Layout:
 
     def added_to(self, record: bytes | None) -> bytes:
         """Return the record of the type's layouts with this one as the latest."""
-        layouts = [*(layout for layout in _read(record) if layout != self._saved), self._saved][-_MOST_LAYOUTS:]
-        while len(written := json.dumps({"layouts": layouts}).encode()) > _MOST_BYTES and layouts:
-            del layouts[0]
-        return written
+        return _ending_with(self._saved, record)
 
     def problem(self, record: bytes | None) -> str:
         """Return why this layout may not follow those in the type's record, and how to go on; "" if it may."""
@@ -117,6 +114,18 @@ class Layout:
             "are unrelated, deploy them one after the other, or run "
             f"`orbit-lite actors delete '{LAYOUTS}' {shell_word(self._type)}`"
         )
+
+
+def without_latest(record: bytes | None) -> bytes:
+    """Return a type's record so that any layout may follow, while a rollback to a listed one stays allowed."""
+    return _ending_with({_STATE: {"upgrades": 0, "fields": {}}}, record)
+
+
+def _ending_with(latest: Saved, record: bytes | None) -> bytes:
+    layouts = [*(layout for layout in _read(record) if layout != latest), latest][-_MOST_LAYOUTS:]
+    while len(written := json.dumps({"layouts": layouts}).encode()) > _MOST_BYTES and layouts:
+        del layouts[0]
+    return written
 
 
 def _read(record: bytes | None) -> list[Saved]:

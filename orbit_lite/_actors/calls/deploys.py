@@ -2,7 +2,7 @@
 
 A type gets its record at its first activation. From then on, each node compares its class with the record when it
 starts, so a deploy counts even if it calls no actor of the type. A refused class is compared again at each activation,
-so it serves as soon as an operator has deleted the record.
+so it serves as soon as an operator has deleted the latest layout.
 """
 
 from __future__ import annotations

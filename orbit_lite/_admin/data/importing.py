@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, cast
 
+from orbit_lite._actors.layouts import LAYOUTS
 from orbit_lite._actors.runs.failure_flags import VERDICT
 from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
@@ -129,7 +130,8 @@ class Import:
             self._start, self._has_export = 0 if part == END else self._line, True
             return ""
         load_json_strictly("", line.decode())  # else the last of two fields with one name would count
-        if part.actor == VERDICT:  # release 0.3.0 exports it, and it is true only of its own cluster
+        # Earlier releases export these records, which are true only of their own cluster.
+        if part.actor == VERDICT or part.actor.addressable_type == LAYOUTS:
             return ""
         if part.actor.addressable_type in OWN_TYPES:
             raise ParseError("nodes keep actors of this type for themselves")

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from orbit_lite._actors.definition import check_names
+from orbit_lite._actors.layouts import LAYOUTS, without_latest
 from orbit_lite._actors.state import BadState, StateCodec, StateType, show_state
 from orbit_lite._admin.data.audit import operator_of_call
 from orbit_lite._admin.data.editor import Edit, Editor
@@ -25,6 +26,7 @@ from orbit_lite.config import suggestion
 from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.converters.records import change_to_proto
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
+from orbit_lite.model import Change
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
@@ -109,10 +111,10 @@ class RepairService(lite.RepairBase):
             aclosing(self._scan(types, [*map(actor_to_text, actors)])) as batches,
         ):
             async for parts in batches:
-                found = list(dict.fromkeys(part.actor for part in parts if part.actor != last))
+                found = [*{part.actor: _deletion(part) for part in parts if part.actor != last}.values()]
                 last = parts[-1].actor
                 for start in range(0, 0 if asked.dry_run else len(found), _BATCH):
-                    await session.commit([Edit(actor, None, is_whole=True) for actor in found[start : start + _BATCH]])
+                    await session.commit(found[start : start + _BATCH])
                 count_into(done, parts)
                 yield replace(done)
         if last is None and actors:
@@ -139,6 +141,12 @@ class RepairService(lite.RepairBase):
             ):
                 async for done in steps:
                     yield done
+
+
+def _deletion(part: Change) -> Edit:
+    """Return the edit that deletes an actor. Of a type's layouts, it keeps what a rollback needs."""
+    is_layouts = part.actor.addressable_type == LAYOUTS
+    return Edit(part.actor, without_latest(part.state) if is_layouts else None, is_whole=True)
 
 
 def _shown(record: bytes | None, states: StateType) -> str:

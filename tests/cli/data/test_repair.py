@@ -455,6 +455,22 @@ async def test_check_foretells_a_refused_deploy_and_its_advice_lets_it_go_on(orb
         told = await asker(orbit, node)(*command, "--yes")
         assert told.status == 0, told.err
         assert await node.actor(Changed, "ann").cents() == 5
+    for cls, method in (Purse, "look"), (Changed, "cents"):  # a rollback, and the deploy again
+        async with OrbitNode(port=0, actors=[cls], **store) as node:
+            assert await node.actor("Purse", "ann").invoke(method)
+
+
+async def test_an_import_skips_the_layouts_that_release_0_14_exports(orbit, tmp_path):
+    file = tmp_path / "export.jsonl"
+    async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path / "from") as node:
+        await node.actor(Purse, "ann").add(5)
+        start, *rest = (await asker(orbit, node)("export")).out.splitlines()
+    layouts = r'{"type":"$layouts","key":"Purse","version":1,"state_text":"{\"layouts\": []}"}'
+    file.write_text("\n".join([start, layouts, *rest, ""]))
+    async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path / "to") as node:
+        told = await asker(orbit, node)("import", str(file))
+        assert told.status == 0, told.err
+        assert (await node.actor(Purse, "ann").look())[0] == 5
 
 
 async def test_check_runs_a_setup_function_and_replays_with_what_it_registers(orbit, monkeypatch):
