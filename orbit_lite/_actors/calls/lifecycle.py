@@ -19,6 +19,7 @@ from orbit_lite._actors.calls.freshness import RecordChecks
 from orbit_lite._actors.calls.outages import note_failure
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.mailbox import MailboxState
+from orbit_lite._actors.state import undeclared_state
 from orbit_lite._actors.turns.host import Host
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.turn import DurableTurn
@@ -27,6 +28,7 @@ from orbit_lite._actors.turns.writers import Turns
 from orbit_lite.errors import (
     ClusterError,
     CommitRefused,
+    ConfigurationError,
     DrainingError,
     Executed,
     InvocationFailed,
@@ -258,6 +260,9 @@ class Lifecycle:
             self._close(_leaving())  # it was cancelled, perhaps before its first step
 
     def _activated(self) -> None:
+        if self._type.state is None and (problem := undeclared_state(self._cell.instance)):
+            self._abandon(ConfigurationError(problem))
+            return
         if _log.isEnabledFor(logging.DEBUG):
             _log.debug("= %s active", quote(str(self._cell.reference)))
         if self._cell.durable is not None:
@@ -508,6 +513,8 @@ class Lifecycle:
 
     def _deactivated(self) -> None:
         _log.debug("= %s deactivated", quote(str(self._cell.reference)))
+        if self._type.state is None and (problem := undeclared_state(self._cell.instance)):
+            _log.error("the state of %s is lost: %s", quote(str(self._cell.reference)), problem)
         self._drop_instance()
         self._deactivation = None
         self._fate = Fate.STAYS

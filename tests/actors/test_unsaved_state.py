@@ -1,0 +1,61 @@
+"""An actor that assigns a state without declaring it does not lose that state silently."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import InvocationFailed, actor
+from orbit_lite.testing import MemoryNode, virtual_time
+
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
+
+
+@dataclass
+class Money:
+    cents: int = 0
+
+
+def assign(self):
+    self.state = Money()
+
+
+async def assign_later(self) -> None:
+    self.state = Money()
+
+
+async def ping(self) -> int:
+    return 1
+
+
+def account(**members):
+    return actor("Account")(type("Account", (), {"ping": ping, **members}))
+
+
+@pytest.mark.parametrize(
+    "members",
+    [{"__init__": assign}, {"on_activate": assign_later}, {"__init__": assign, "__slots__": ("state", "context")}],
+)
+@virtual_time
+async def test_an_actor_that_assigns_it_at_its_start_is_not_activated(members):
+    async with MemoryNode(actors=[account(**members)]) as node:
+        with pytest.raises(
+            InvocationFailed, match=r"Account\.state needs an annotation in the class body.*`state: Money`"
+        ):
+            await node.actor("Account", "ann").invoke("ping")
+
+
+@virtual_time
+async def test_the_loss_is_logged_if_a_method_has_assigned_it(caplog):
+    async with MemoryNode(actors=[account(open=assign_later)]) as node:
+        await node.actor("Account", "ann").invoke("open")
+    assert "the state of Account:ann is lost" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "members", [{"__init__": lambda self: setattr(self, "state", "idle")}, {"state": property(lambda self: Money())}]
+)
+@virtual_time
+async def test_other_attributes_of_that_name_stay_plain(members, caplog):
+    async with MemoryNode(actors=[account(**members)]) as node:
+        assert await node.actor("Account", "ann").invoke("ping") == 1
+    assert "is lost" not in caplog.text
