@@ -186,6 +186,12 @@ def context_of_callback(frame: FrameType) -> Context:
     return context
 
 
+def context_of_task(task: Any) -> Context:
+    """Return the context in which a task runs. It is empty on CPython 3.11, whose tasks hide theirs."""
+    context: Context = task.get_context() if hasattr(task, "get_context") else getattr(task, "_context", Context())
+    return context
+
+
 def asyncio_caller(frame: FrameType | None) -> object:
     """Return the asyncio function to which a stack frame belongs: `sleep`, `wait_for` or `as_completed`.
 

@@ -28,6 +28,7 @@ from weakref import ref
 from orbit_lite._actors.turns.commits import Commits
 from orbit_lite._actors.turns.frozen import freeze
 from orbit_lite._actors.turns.working_state import Savepoint, WorkingState
+from orbit_lite._runtime.internals import context_of_task
 from orbit_lite.errors import (
     OrbitError,
     quote,
@@ -164,7 +165,13 @@ class BackgroundTasks:
     def _lend(self) -> None:
         """Let tasks go on changing the values of collections that they may hold, unless a turn that may write runs."""
         if self._state.rows is not None and all(turn.is_read_only for turn in self._running):
-            self._state.rows.lend(self._running)
+            self._state.rows.lend(self._running, self._has_running_task)
+
+    def _has_running_task(self) -> bool:
+        """Return whether a task of an ended turn still runs. On PyPy, `ended` also has turns that are only garbage."""
+        turns = {id(turn) for each in [*self.ended] if (turn := each()) is not None}
+        tasks = asyncio.all_tasks(self._state.host.loop)
+        return any(id(value) in turns for task in tasks for value in context_of_task(task).values())
 
     @property
     def has_tasks(self) -> bool:

@@ -9,8 +9,8 @@ While the actor has background tasks, the values that code still refers to are *
 between turns, as the parts of the state do. A loan ends with the last task, or when a change of its row is rolled back.
 
 Tracking ends when reference counts show that no other code refers to the value or to a mutable part of it. On PyPy, and
-wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only the
-latest kept values are tracked.
+wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only a
+few kept values are tracked, unless a task of the actor runs.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ _PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
 _WATCHED = 64
 #: Without reference counts: the most values that are lent. Beyond `_WATCHED`, their turns must still have tasks.
 _MOST_LENT = 1_000
+#: Without reference counts: the most bytes that tracking the kept values may cost while a task runs.
+_MOST_KEPT_BYTES = 4 << 20
 _CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
 
 
@@ -182,11 +184,19 @@ class Kept:
     """Watches the collection values that user code may still refer to after the turn that used them has ended.
 
     A change to such a value can no longer be saved or rolled back with that turn, so it is reported as an error.
+
+    Attributes:
+        has_running_task: returns whether a task of the actor runs. It is slow, and only PyPy needs it.
+        has_overflowed: a task ran, but the values were too many to watch them all.
     """
 
-    __slots__ = ("_new", "_values", "_watched")
+    __slots__ = ("_new", "_room", "_unasked", "_values", "_watched", "has_overflowed", "has_running_task")
 
     def __init__(self) -> None:
+        self.has_running_task: Callable[[], bool] | None = None
+        self.has_overflowed = False
+        self._room = _WATCHED
+        self._unasked = 0  # the rows that were added since `has_running_task` was called
         self._values: dict[_Row, list[Tracked]] = {}  # in the order in which they are compared
         self._new: dict[_Row, None] = {}
         self._watched: list[_Row] = []
@@ -249,10 +259,28 @@ class Kept:
             if used:
                 self._values[row] = used if HAS_COUNTS else used[-2:]
         if not HAS_COUNTS:
-            for row in [row for row in self._values if row not in self._new][: max(0, len(self._values) - _WATCHED)]:
-                del self._values[row]
+            self._unasked += len(self._new)
+            if len(self._values) > self._room:
+                changed += self._shrink()
         self._new, self._watched = {}, [row for row in rows if row in self._values]
         return changed
+
+    def _shrink(self) -> list[Tracked]:
+        """Stop tracking all but a few values, unless a task may hold them. Return those with an unreported change."""
+        excess = [row for row in self._values if row not in self._new][: len(self._values) - _WATCHED]
+        was_extended = self._room > _WATCHED
+        # A task's latest values are lent, so it is early enough to ask once in as many values.
+        if (was_extended or self._unasked >= _WATCHED) and not self.has_overflowed:
+            self._unasked = 0
+            if self.has_running_task is not None and self.has_running_task():
+                size = sum(len(each.written) + _PER_VALUE for values in self._values.values() for each in values)
+                self.has_overflowed = size > _MOST_KEPT_BYTES
+                if not self.has_overflowed:
+                    self._room = len(self._values) + _WATCHED
+                    return []
+        self._room = _WATCHED
+        dropped = [tracked for row in excess for tracked in self._values.pop(row)]
+        return [tracked for tracked in dropped if was_extended and tracked.take_change()]
 
     def changed(self) -> list[Tracked]:
         """Return the tracked collection values that were changed in place since their last comparison.

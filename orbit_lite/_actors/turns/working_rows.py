@@ -177,11 +177,12 @@ class WorkingRows:
             with self.buffer.lock:
                 live.flush(self._save)
 
-    def lend(self, running: Sequence[Any]) -> None:
+    def lend(self, running: Sequence[Any], has_running_task: Callable[[], bool]) -> None:
         """Keep the values of the last turn and of tasks live, because the actor has tasks that may change them.
 
         Args:
             running: the turns in progress, as a list that stays up to date. None of them may write now.
+            has_running_task: see `Kept`.
         """
         with self.buffer.lock:
             live = self.live(None)
@@ -197,6 +198,7 @@ class WorkingRows:
                 tracked.is_lent = tracked in wanted or tracked.has_changed()
             self._retire(None)
             self._running = running
+            self._kept.has_running_task = has_running_task
             self.buffer.on_undo = self._end_undone_loans
 
     def end_loans(self) -> None:
@@ -204,6 +206,7 @@ class WorkingRows:
         if self.buffer.on_undo is not None:
             with self.buffer.lock:
                 self.buffer.on_undo = None
+                self._kept.has_running_task = None
                 for tracked in self.live(None).values.values():
                     tracked.is_lent = False
                 self._retire(None)
@@ -298,8 +301,15 @@ class WorkingRows:
             self._sweep(is_last=True)
 
     def _sweep(self, *, is_last: bool = False) -> None:
+        had_overflowed = self._kept.has_overflowed
         if (changed := self._kept.sweep(self._state(), is_last=is_last)) and self._host is not None:
             _log.error("a change of %s is not saved: %s", quote(str(self._host.reference)), _too_late(changed))
+        if self._kept.has_overflowed and not had_overflowed and self._host is not None:
+            _log.warning(
+                "a change that a task of %s makes in place to a value of a collection may be lost, because this Python "
+                "cannot watch so many values. Let the task store the value again, or call its actor",
+                quote(str(self._host.reference)),
+            )
 
 
 def _refuse_change(tracked: Tracked) -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import DurableDict, InvocationFailed, OrbitNode, actor, read_only
+from orbit_lite._actors.turns import tracking
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing import virtual_time
 
@@ -124,6 +125,39 @@ async def test_many_tasks_lose_no_change(chat):
     await chat.run(lambda me: me.posts.update(a=1))
     await saved(chat, "0")
     assert [draft.text for draft in await chat.read(lambda me: me.drafts.values())] == ["done"] * 200
+
+
+@pytest.mark.parametrize("has_memory", [True, False])
+@virtual_time
+async def test_a_worker_with_a_long_backlog_loses_no_change_silently(chat, caplog, monkeypatch, has_memory):
+    async def work():
+        await asyncio.sleep(5)
+        drafts[80].text = "done"
+
+    def hand_over(me):
+        for key in range(len(drafts), len(drafts) + 20):
+            me.drafts[str(key)] = draft = chat.Message()
+            drafts.append(draft)
+
+    if not has_memory:
+        monkeypatch.setattr(tracking, "_MOST_KEPT_BYTES", 1, raising=False)
+    drafts = []
+    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(work())))
+    for _ in range(14):
+        await chat.run(hand_over)
+        gc.collect()
+    is_saved = (await saved(chat, "80")).text == "done"
+    assert is_saved or (not tracking.HAS_COUNTS and ("is not saved" if has_memory else "may be lost") in caplog.text)
+
+
+@virtual_time
+async def test_an_actor_without_tasks_gets_no_warning_for_its_many_values(chat, caplog, monkeypatch):
+    monkeypatch.setattr(tracking, "_MOST_KEPT_BYTES", 1, raising=False)
+    for batch in range(8):
+        await chat.run(
+            lambda me, batch=batch: me.drafts.update({f"{batch} {key}": chat.Message() for key in range(50)})
+        )
+    assert "may be lost" not in caplog.text
 
 
 @virtual_time
