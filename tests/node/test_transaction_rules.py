@@ -269,6 +269,17 @@ async def test_a_used_id_returns_its_result_only_for_the_same_function_and_argum
     assert await balances(node, "ann", "bob") == [-5, 2]
 
 
+async def test_a_closures_amount_and_actor_count_as_arguments(client):
+    def pay(account, cents):
+        return client.transact(lambda: account.add(cents), id="order")
+
+    ann, bob = (client.actor(Account, name) for name in ("ann", "bob"))
+    assert await pay(ann, 5) == await pay(client.actor(Account, "ann"), 5) == 5
+    for account, cents in [(ann, 6), (bob, 5)]:
+        with pytest.raises(IdempotencyKeyReused):
+            await pay(account, cents)
+
+
 async def test_of_two_transactions_that_race_for_an_id_one_raises(node):
     async def pay(name):
         await node.actor(Account, name).add(1)

@@ -1,8 +1,9 @@
 """Tells a true repeat of a transaction with an id from other work under the same id.
 
-The saved result ends with fingerprints. The first stands for the function's name and its arguments. A second stands for
-the place in a call, step or job where `transact` was called. If the library repeats that code, its arguments may have a
-new time or uuid, and a refusal would last. So a transaction is a repeat if either fingerprint matches.
+The saved result ends with fingerprints. The first stands for the function's name, its arguments, and the plain values
+of its closure. A second stands for the place in a call, step or job where `transact` was called. If the library repeats
+that code, its arguments may have a new time or uuid, and a refusal would last. So a transaction is a repeat if either
+fingerprint matches.
 
 A fingerprint consists of spaces and tabs, which every release reads as space after JSON.
 """
@@ -12,10 +13,11 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import partial, singledispatch
 from hashlib import sha256
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 from zlib import crc32
@@ -27,6 +29,7 @@ from orbit_lite._store.answers import LASTING
 from orbit_lite._values.fields import fields_of, is_message, is_record
 from orbit_lite._values.texts import TEXTS
 from orbit_lite.errors import IdempotencyKeyReused, quote
+from orbit_lite.model import AddressableReference
 
 _BITS: Final = 40
 _AS_SPACE: Final = str.maketrans("01", " \t")
@@ -34,6 +37,8 @@ _AS_SPACE: Final = str.maketrans("01", " \t")
 _ATTEMPT: Final = re.compile(r"^([0-9a-f]{32}|@[0-9]+/[0-9]+)/[0-9]+(?=\.|\Z)")
 #: For the step that runs in this worker process: how often it has used each id.
 _uses_in_worker: Final = WeakKeyDictionary[object, Counter[int]]()
+#: For each closure: its latest id, and its plain values when it got that id. Running it may have changed them since.
+_first_values: Final = WeakKeyDictionary[FunctionType, tuple[str, list[object]]]()
 
 
 @singledispatch
@@ -45,6 +50,13 @@ def stands_for(value: object) -> object:
 stands_for.register(Proxy, reference_of)
 
 
+def _as_data(value: object) -> object:
+    """Return what counts in place of a value, or `...` if it is no data. `isinstance` would load a lazy object."""
+    value = stands_for.dispatch(type(value))(value)
+    kind = type(value)
+    return value if value is None or issubclass(kind, _DATA) or is_record(kind) or is_message(kind) else ...
+
+
 class Fingerprints:
     """The fingerprints of one call of `transact` with an id.
 
@@ -54,7 +66,7 @@ class Fingerprints:
 
     def __init__(self, id: str, function: Callable[..., object], args: Sequence[object]) -> None:
         self._id = id
-        self._work = _fingerprint([_function(function), _data(args)])
+        self._work = _fingerprint([_function(function, id), _data(args)])
         place = _place(id)
         self._place = _fingerprint(place) if place else ""
         self.text = self._work + self._place
@@ -91,17 +103,32 @@ def _place(id: str) -> tuple[str, int] | None:
     return name, uses[key]
 
 
-def _function(function: Any) -> object:
-    """Describe a function by its name, with the arguments of a `partial` and the actor of a proxy's method."""
+def _function(function: Any, id: str) -> object:
+    """Describe a function by its name, with its closure, a `partial`'s arguments, and the actor of a proxy's method."""
     function = stands_for(function)
     if isinstance(function, partial):
-        return _function(function.func), _data(function.args), _data(function.keywords)
+        return _function(function.func, id), _data(function.args), _data(function.keywords)
     if isinstance(function, MethodType):
         owner = stands_for(function.__self__)
-        return _function(function.__func__), None if owner is function.__self__ else _data(owner)
+        return _function(function.__func__, id), None if owner is function.__self__ else _data(owner)
     if hasattr(function, "__wrapped__"):
-        return _function(function.__wrapped__)
-    return getattr(function, "__name__", type(function).__name__)
+        return _function(function.__wrapped__, id)
+    name = getattr(function, "__name__", type(function).__name__)
+    if not isinstance(function, FunctionType) or not function.__closure__:
+        return name
+    known = _first_values.get(function)
+    if known is None or known[0] != id:
+        known = _first_values[function] = id, _plain_values(function)
+    return [name, known[1]] if known[1] else name
+
+
+def _plain_values(function: FunctionType) -> list[object]:
+    """Describe a closure's scalars and proxies. Its containers and objects may be shared, and change at any time."""
+    values = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable has no value yet
+            values[name] = _as_data(cell.cell_contents)
+    return [(name, _data(value)) for name, value in sorted(values.items()) if isinstance(value, _PLAIN)]
 
 
 def _data(value: Any, around: tuple[int, ...] = ()) -> object:
@@ -110,7 +137,7 @@ def _data(value: Any, around: tuple[int, ...] = ()) -> object:
     Args:
         around: the `id` of each container in which the value lies.
     """
-    value = stands_for(value)
+    value = _as_data(value)
     if isinstance(value, Enum):
         value = value.value
     if value is None or isinstance(value, bool):
@@ -139,3 +166,5 @@ _SCALARS: Final[Sequence[tuple[type, Callable[[Any], str]]]] = (
     (float, float.hex),
     *((kind, write) for kind, (write, _) in TEXTS.items()),
 )
+_PLAIN: Final = (Enum, AddressableReference, *(kind for kind, _ in _SCALARS))
+_DATA: Final = (*_PLAIN, dict, set, frozenset, list, tuple)

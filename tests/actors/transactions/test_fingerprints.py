@@ -61,10 +61,62 @@ def test_an_iterator_is_not_used_up():
     assert list(numbers) == [1]
 
 
+def test_a_lazy_object_is_not_loaded():
+    class Lazy:
+        @property
+        def __class__(self):  # as Django's `request.user`, whose query must not run in an event loop
+            raise AssertionError
+
+    assert text(Lazy(), function=closure_over(Lazy())) == text(object(), function=closure_over(object()))
+
+
 def test_a_function_counts_by_its_name_and_the_arguments_of_a_partial():
     assert text(function=wraps(pay)(lambda: None)) == text()
     functions = [pay, text, partial(pay, 1), partial(pay, 2), partial(pay, cents=1), partial(pay, cents=2)]
     assert len({text(function=function) for function in functions}) == len(functions)
+
+
+def closure_over(value):
+    return lambda: pay(value)
+
+
+def test_the_plain_values_of_a_closure_count_as_arguments():
+    plain = [None, True, 5, 6, "5", Decimal(5), UUID(int=5), *Kind]
+    texts = [text(function=closure_over(value)) for value in plain]
+    assert texts == [text(function=closure_over(value)) for value in plain]
+    assert len(set(texts)) == len(plain)
+
+
+def test_what_a_closure_can_change_is_no_other_work():
+    runs, log, order = 0, [], Order(1, object())
+
+    def book():
+        nonlocal runs, receipt
+        runs = receipt = order.cents = runs + 2
+        log.append(runs)
+
+    first = text(function=book)
+    receipt = None
+    book()
+    assert text(function=book) == first
+    assert text(function=closure_over([])) == text(function=closure_over(log)) == text(function=closure_over(order))
+
+
+def test_a_closure_counts_as_it_is_when_it_gets_another_id():
+    def book():
+        pay(cents)
+
+    saved = {}
+    for cents in (5, 6):
+        saved[cents] = Fingerprints(f"order {cents}", book, []).text
+    assert saved[5] != saved[6] == Fingerprints("order 6", booking(6), []).text
+
+
+def booking(cents):
+    def book():
+        pay(cents)
+
+    return book
 
 
 @pytest.mark.parametrize("result", ["null", "[1] ", '"\\t"\n', "5\r"])
