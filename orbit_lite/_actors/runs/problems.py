@@ -14,6 +14,7 @@ from orbit_lite._actors.runs.states import RunState
 
 _UNKNOWN_UPGRADE: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
 _RETRYING_STEP: Final = "the step"
+_ADDED_STEP: Final = " is new, and would run after the steps that follow it"
 
 #: Follows the advice to deploy other code. A change of another package than the actor's own wakes no run.
 RESUME_ADVICE: Final = (
@@ -35,6 +36,12 @@ class Problem(Enum):
 def problem_of_paused(run: RunRow) -> Problem:
     """Return why a run is paused."""
     return Problem.UNKNOWN_UPGRADE if _UNKNOWN_UPGRADE in run.problem else Problem.OTHER
+
+
+def added_step_in(problem: str) -> str:
+    """Return the added step that a pause's message is about, as the message names it; "" for any other pause."""
+    step, phrase, _ = problem.partition(_ADDED_STEP)
+    return step if phrase else ""
 
 
 def needs_only_code(run: RunRow) -> bool:

@@ -316,6 +316,31 @@ async def test_added_and_reordered_steps_fit_after_a_resume(node):
     assert effects == ["a", "b", "new", "newer", "finally"]
 
 
+@pytest.mark.parametrize("added", ["new", "other"])
+@pytest.mark.parametrize("seconds", [0, 60])
+@virtual_time
+async def test_a_resume_after_a_further_deploy_accepts_the_step_that_the_pause_names(node, added, seconds):
+    effects = []
+    run = await node.start(code(effects, "a"))
+    await asyncio.sleep(60)
+    node.script(code(effects, "new", "a"))
+    await node.deploy()
+    await node.job.tell("go")
+    await asyncio.sleep(60)
+    assert "'new' is new" in (await run.status()).problem
+    node.script(code(effects, added, "a"))
+    await node.deploy()
+    await asyncio.sleep(seconds)
+    await run.resume()
+    await asyncio.sleep(60)
+    if added == "other":
+        assert "'other' is new" in (await run.status()).problem
+        assert effects == ["a"]
+        await run.resume()
+        await asyncio.sleep(60)
+    assert (await run.status(), effects) == ("completed", ["a", added, "finally"])
+
+
 @virtual_time
 async def test_a_paused_run_can_be_cancelled(node):
     effects = []

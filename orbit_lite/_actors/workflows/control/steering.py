@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, cast
 
 from orbit_lite._actors.runs.links import Parent
-from orbit_lite._actors.runs.problems import Problem, problem_of_paused
+from orbit_lite._actors.runs.problems import Problem, added_step_in, problem_of_paused
 from orbit_lite._actors.runs.rows import CANCEL, KeyUse, Retry, RunRow, RunView
 from orbit_lite._actors.runs.states import ENDED, UNDER_WAY, RunEvent, RunState, StepState
 from orbit_lite._actors.workflows.actions import Action
@@ -181,12 +181,15 @@ class Steering:
 
         - If it is unknown whether the run's saved values need an upgrade, they are assumed to need none.
         - If a deploy has changed the data of saved steps, the new data are accepted.
+        - If a deploy has added a step before saved ones, it runs, also after further deploys.
         - If a step has failed and paused the run, the step is tried again.
         - If a retried step has other arguments than before, it keeps its `step_key()` all the same.
         """
         host = self._host
         if problem_of_paused(run) is Problem.UNKNOWN_UPGRADE:
             run.assumed = BLANK
+        if run.disputed not in ("", host.program) and await self._pauses_at_same_added_step(run):
+            run.disputed = host.program
         run.accepted = run.disputed or run.accepted
         for number in run.blocked_by:
             row = await host.rows.step(run, number)
@@ -196,6 +199,16 @@ class Steering:
                 host.rows.save_step(run, reopen(row, host.now(), Retry.CHECKED), None)
             else:
                 host.rows.save_step(run, replace(row, key_use=KeyUse.KEPT), None)
+
+    async def _pauses_at_same_added_step(self, run: RunRow) -> bool:
+        """Return whether a run has paused at an added step, and this node's code would pause it at that step, too."""
+        step = added_step_in(run.problem)
+        if not step:
+            return False
+        rows = await self._host.rows.steps(run)
+        with suppress(OrbitError), closing(await replayed(partial(new_replay, self._host, run, rows))) as replay:
+            return replay.mismatch is not None and added_step_in(replay.mismatch.text) == step
+        return False
 
     # ------------------------------------------------------------ parents and children
 
