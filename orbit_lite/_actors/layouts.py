@@ -28,6 +28,8 @@ from orbit_lite.model import AddressableReference, StringKey
 LAYOUTS: Final = "$layouts"
 #: The part of a layout that describes the state. Each other part describes a collection, which cannot have this name.
 _STATE: Final = "state"
+#: In each refusal of a class, it ends the evidence. The advice follows. Commands know the refusal by this phrase.
+REFUSED: Final = "so saved data may read as empty. "
 _MOST_LAYOUTS: Final = 32
 _MOST_BYTES: Final = 500_000
 
@@ -110,7 +112,7 @@ class Layout:
     def _refusal(self, removed: Sequence[str], added: Sequence[str], cures: Sequence[str]) -> str:
         return (
             f"the class of {self._type} removes `{quote(', '.join(removed), 100)}` and adds "
-            f"`{quote(', '.join(added), 100)}`, so saved data may read as empty. {'. '.join(cures)}. If the changes "
+            f"`{quote(', '.join(added), 100)}`, {REFUSED}{'. '.join(cures)}. If the changes "
             "are unrelated, deploy them one after the other, or run "
             f"`orbit-lite actors delete '{LAYOUTS}' {shell_word(self._type)}`"
         )

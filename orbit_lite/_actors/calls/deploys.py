@@ -84,6 +84,14 @@ class Deploys:
         if error is not None:
             raise copy(error)
 
+    async def refusals(self) -> list[str]:
+        """Return why calls are refused now, one text for each class. This writes nothing. Raises OrbitError."""
+        problems = []
+        for name in sorted(self._reported - self._settled):
+            [found] = await self._read([name])
+            problems.append(await self._misfit(name, found.state if found.version else None))
+        return [*filter(None, problems)]
+
     async def _check_for_all(self, name: str) -> None:
         outcome = self._checks[name]
         try:
@@ -147,12 +155,17 @@ class Deploys:
         change = Change(reference, claimed.epoch, claimed.version, claimed.version + 1, written)
         await self._records.commit(ChangeSet((change,)))
 
-    async def _refuse_misfit(self, name: str, record: bytes | None) -> None:
+    async def _misfit(self, name: str, record: bytes | None) -> str:
+        """Return why a class may not read its type's saved actors; "" if it may, or if there are none."""
         problem = self._layout(name).problem(record)
         if not problem:
-            return
+            return ""
         [page] = await self._records.read([ScanActors(name, limit=1, with_records=False)])
-        if not cast(ActorPage, page).actors:
+        return problem if cast(ActorPage, page).actors else ""
+
+    async def _refuse_misfit(self, name: str, record: bytes | None) -> None:
+        problem = await self._misfit(name, record)
+        if not problem:
             return
         if name not in self._reported:
             self._reported.add(name)

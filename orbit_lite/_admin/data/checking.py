@@ -206,7 +206,11 @@ class Check:
         hosted = self._hosted(actor)
         if (indexes := self.registry._catalog.indexes[hosted.name]) is None:
             raise InvocationFailed.because(f"{hosted.cls.__name__} saves no state any more")
-        if hosted.canonical(actor, "") != actor:
+        try:
+            reached = hosted.canonical(actor, "")
+        except InvocationFailed as error:
+            raise InvocationFailed.because(f"no call would reach it: {error.reason}") from error
+        if reached != actor:
             raise InvocationFailed.because(f"its key is {actor.key.kind.name.lower()}, so no call would reach it")
         state = (codec := StateCodec(indexes.states)).read(record)
         for field in indexes.fields:

@@ -12,6 +12,7 @@ import statistics
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
+from orbit_lite._actors.layouts import REFUSED
 from orbit_lite._actors.workflows.missing import advice_on_missing
 from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall, unmatched
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
@@ -550,6 +551,16 @@ def _code(cluster: _Cluster) -> _Found:
         yield Verdict.ADVICE, f"the code of {', '.join(names)} differs: one version on {split}", fix
 
 
+def _classes(cluster: _Cluster) -> _Found:
+    refusers: dict[str, list[str]] = {}
+    for patient, found in cluster.examined:
+        for refusal in found.refusals:
+            refusers.setdefault(refusal, []).append(patient.name)
+    for refusal, nodes in refusers.items():
+        change, _, fix = refusal.partition(REFUSED)
+        yield Verdict.BAD, f"{change}so its calls are refused on {', '.join(nodes)}", fix
+
+
 def _rules(cluster: _Cluster) -> _Found:
     hosted = {name for _, found in cluster.examined for name in found.hosted}
     unlisted = {name for patient, found in cluster.examined for name in patient.types - {*found.hosted}}  # old releases
@@ -576,6 +587,7 @@ _CHECKS: dict[str, tuple[Callable[[_Cluster], _Found], str]] = {
     "calls": (_calls, ""),
     "actor types": (_types, ""),
     "actor code": (_code, ""),
+    "actor classes": (_classes, ""),
     "rules": (_rules, ""),
     "versions": (_versions, "all the same"),
 }

@@ -106,6 +106,7 @@ class Examination:
         compatible_with: the setting of that name, if it is set.
         ruled: the types and methods that the node's access rules name, as `Type` and `Type:method`.
         hosted: the types and methods that the node has, in the same form.
+        refusals: for each class that does not fit its saved data, why its calls are refused, and how to go on.
     """
 
     node_id: str
@@ -127,6 +128,7 @@ class Examination:
     compatible_with: str = ""
     ruled: tuple[str, ...] = ()
     hosted: tuple[str, ...] = ()
+    refusals: tuple[str, ...] = ()
 
 
 def unmatched(ruled: Iterable[str], hosted: set[str], unlisted: set[str]) -> Iterator[str]:
@@ -244,6 +246,7 @@ def _code_in(state: Fields) -> dict[str, str]:
 
 class _ExaminationConverter(Converter[Examination, lite.ExamineResponse], text=quoted()):
     problems = Field(form=quoted(500))
+    refusals = Field(form=quoted(1000))
     code = Custom(["code"], lambda code: [dict(code)], _code_in)
 
 

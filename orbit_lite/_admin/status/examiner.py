@@ -133,11 +133,20 @@ class Examiner:
         sync, disk = await self._measure_disk()
         if len(others) > _MOST_CONTACTS:  # each node takes those after itself, so that all are called
             others = sorted(others, key=lambda view: view.node.id < self._node.node_id)[:_MOST_CONTACTS]
-        etcd, contacts = await asyncio.gather(self._call_etcd(), asyncio.gather(*map(self._call, others)))
+        calls = asyncio.gather(*map(self._call, others))
+        etcd, contacts, refusals = await asyncio.gather(self._call_etcd(), calls, self._refusals())
         found = self._examination(loop_lag=lag, sync=sync, contacts=tuple(contacts), etcd=tuple(etcd))
         if disk is not None:
             found = replace(found, free_bytes=disk.free_bytes, store_bytes=disk.store_bytes)
-        return replace(found, ruled=self._ruled, hosted=tuple(self._hosted()))
+        return replace(found, ruled=self._ruled, hosted=tuple(self._hosted()), refusals=refusals)
+
+    async def _refusals(self) -> tuple[str, ...]:
+        """Return why the node refuses the calls of some classes. It returns none while the store does not answer."""
+        if (deploys := self._node.actors._shared.deploys) is not None:
+            with suppress(OrbitError, TimeoutError):
+                async with asyncio.timeout(_PATIENCE):
+                    return tuple(await deploys.refusals())
+        return ()
 
     async def _measure_disk(self) -> tuple[float | None, Disk | None]:
         """Run `_try_disk` on a thread. Return the seconds that a test write took, and the disk with the least room.
