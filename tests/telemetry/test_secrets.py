@@ -66,7 +66,7 @@ async def test_operators_and_the_programs_log_see_no_secret_but_the_workflow_doe
             await run.result()
         assert ERROR.format(SECRET) in failure.value.message
         texts = [caplog.text, (await run.status()).problem]
-        for command in (["show", "Order", "7", "first"], ["list", "--status", "failed"]):
+        for command in (["show", "Order", "7", "first", "--key-kind", "string"], ["list", "--status", "failed"]):
             await asyncio.to_thread(main, ["workflows", *command, "--json", "-e", node.url])
             texts.append(capsys.readouterr().out)
     for text in texts:

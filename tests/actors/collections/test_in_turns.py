@@ -12,6 +12,7 @@ from orbit_lite._actors.collections import access as _access
 from orbit_lite._actors.turns.tracking import Tracked
 from orbit_lite.errors import CommitRefused, OverloadedError, StateUnavailable, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
+from orbit_lite.model._rows import GetActors
 from orbit_lite.testing import MemoryCluster, virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -450,9 +451,10 @@ async def test_a_call_reads_only_the_rows_that_it_touches(chat):
     await chat.restart()
     read, rows = chat.records.read, []
 
-    async def counted(questions):
-        pages = await read(questions)
-        rows.extend(pages[0].rows)
+    async def counted(questions, **options):
+        pages = await read(questions, **options)
+        if not isinstance(questions[0], GetActors):  # the saved names of the class
+            rows.extend(pages[0].rows)
         return pages
 
     chat.records.read = counted

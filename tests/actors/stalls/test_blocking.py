@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, blocking, read_only
 from orbit_lite.actors import ActorConfig
 from orbit_lite.background import create_task
-from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, TimeoutError
+from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, TimeoutError, TransactionAborted
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 #: Real seconds after which a thread stops waiting for a test that has failed.
@@ -329,8 +330,13 @@ async def test_transactions_of_more_threads_than_the_pool_has_all_commit(stage):
 
         asyncio.run(self.context.transact(transfer))
 
+    async def pay_until_committed(account):  # the method does more than `transact`, so only its caller may repeat it
+        while True:
+            with suppress(TransactionAborted):
+                return await account.run("pay")
+
     accounts = [hosting(stage, pay).actor(Account, 0), *(stage.actor(Account, key) for key in range(1, count))]
-    await asyncio.gather(*(account.run("pay") for account in accounts))
+    await asyncio.gather(*map(pay_until_committed, accounts))
     assert [(await account.balance()).cents for account in accounts] == [1] * count
 
 

@@ -12,6 +12,7 @@ from orbit_lite._values.arguments import render_arguments
 from orbit_lite.backoff import FAILOVER
 from orbit_lite.errors import AddressableNotFound, ConnectionLost, DrainingError, InvocationFailed, OverloadedError
 from orbit_lite.model import InvocationRequest
+from orbit_lite.rpc import current_call
 from orbit_lite.services import InvocationStream, OrbitConnectionService
 from orbit_lite.services.actors._retrying import StreamRetries
 from orbit_lite.testing import virtual_time
@@ -39,7 +40,8 @@ class Away:
         if self.error is not None and call.reference.key.value == "away":
             error = self.error("no")
             await asyncio.sleep(self.refusal_seconds)
-            raise error
+            served = current_call()
+            raise error if served is None else served.refuse(error)
         self.ran.append(call)
         if call.method == "signal":
             self.signal.set()
