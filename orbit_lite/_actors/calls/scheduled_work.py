@@ -23,12 +23,14 @@ from hashlib import sha256
 from itertools import takewhile
 from typing import Any, Final, NamedTuple, cast
 
-from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.idempotency import call_digest
+from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments, render_json, split_stamps
-from orbit_lite.errors import Executed, InvocationFailed, OrbitError
+from orbit_lite.errors import Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Json, JsonText, Records
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model.records import TOO_MANY_CALLS, delivery_of
@@ -83,7 +85,7 @@ class ScheduledWork:
         place = f"{path} {_digest_of(call)}" if path else ""
         made = _MadeCalls(records, delivery, place, is_retry=is_retry, unsaved=self._unsaved)
         if path and is_retry:
-            await made.refuse_if_committed(call)
+            await _check_earlier_attempts(made, cell, call)
         call.intercept = made.make
         try:
             result = await serve()
@@ -304,8 +306,9 @@ class _MadeCalls:
     async def _load(self) -> Mapping[str, str]:
         async with self._loading:
             if self._earlier is None:
-                # Those that have failed later may be waiting for this one.
-                unsaved = list(takewhile(lambda other: other is not self, self._unsaved.get(self._delivery, ())))
+                # Only this method's earlier attempts matter. Its callers and later attempts may be waiting for it.
+                earlier = takewhile(lambda other: other is not self, self._unsaved.get(self._delivery, ()))
+                unsaved = [other for other in earlier if other._place == self._place]  # noqa: SLF001
                 for other in unsaved:
                     await other.is_complete.wait()
                 self.round, saved = await self._records._made_calls(*self._delivery, is_retry=self._is_retry)  # noqa: SLF001
@@ -315,6 +318,20 @@ class _MadeCalls:
 
     def _key(self, what: str) -> str:
         return sha256(f"{self._place} {what}".encode()).hexdigest()[:20]
+
+
+async def _check_earlier_attempts(made: _MadeCalls, cell: Cell, call: ActorCall) -> None:
+    """Await `made.refuse_if_committed` within the call's time limit. Raises Moved if the cell has ended meanwhile."""
+    call.enter(Stage.SEEKING)
+    try:
+        await made.refuse_if_committed(call)
+        if cell.mailbox.state is MailboxState.CLOSED or not cell.may_run():
+            raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
+    except BaseException as error:
+        cell.lifecycle.close_unused()
+        if call.was_cut() and call.ending is not None:
+            raise call.ending from error
+        raise
 
 
 def _has_code(cell: Cell, call: ActorCall) -> bool:
