@@ -104,18 +104,18 @@ class Founders(AsyncExitStack):
 
 async def test_a_wiped_founder_elects_no_follower_that_lacks_a_write(tmp_path, reserve_port, tls):
     async with Founders(tmp_path, {name: reserve_port() for name in "abc"}, tls) as founders:
-        await founders.start("ab")
-        await founders.logs("a", "leads in term")
-        await founders.start("c")
+        await founders.start("abc")
         assert await founders.count("c") == 1
         await asyncio.sleep(HEALTHY)
-        leader, behind = "ab" if "a) leads" in await founders.logs("a", "leads in term") else "ba"
+        line = await founders.logs("a", "leads in term")
+        [leader] = [name for name in "abc" if f"{name}) leads" in line]
+        behind, wiped = sorted({*"abc"} - {leader})
         await founders.kill(behind)
         assert await founders.count(leader) == 2
-        await founders.kill(["c", leader])
-        shutil.rmtree(tmp_path / "c")
+        await founders.kill([wiped, leader])
+        shutil.rmtree(tmp_path / wiped)
 
-        await founders.start(["c", behind])
-        await founders.logs("c", "is known with another store")
+        await founders.start([wiped, behind])
+        await founders.logs(behind, f"{wiped}) is known with another store")
         await founders.start(leader)
         assert await founders.count(behind) == 3
