@@ -11,6 +11,7 @@ from hashlib import blake2b
 import pytest
 
 from orbit_lite import NodeId, OrbitNode
+from orbit_lite._actors.layouts import LAYOUTS
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
@@ -102,6 +103,9 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
+    layouts = [row for row in found["states"] if row[0].startswith(f"{LAYOUTS}:")]
+    assert f"{LAYOUTS}:s:Account" in dict(layouts)  # the names of each type's fields, which the last release lacks
+    wanted["states"] = sorted(wanted["states"] + layouts)
     assert found == wanted, ADVICE
 
 
