@@ -31,6 +31,6 @@ class NodeServer(Server):
 
 
 class NodePool(ConnectionPool):
-    """The pool of a node's shard. It refuses a call that finds a long line, because a node must bound its memory."""
+    """The pool of a node's shard. It refuses a call that finds a long queue, because a node must bound its memory."""
 
-    _bounds_lines = True
+    _bounds_queues = True

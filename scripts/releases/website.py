@@ -64,7 +64,7 @@ async def begin() -> None:
         ("queued", post.using(priority=7).aenqueue("card"), "READY"),
     ):
         ids[name] = (await reach((await enqueued).id, status)).id
-    await asyncio.sleep(2)  # a status does not tell that the queue has saved its line
+    await asyncio.sleep(2)  # a status does not tell that the queue has saved its tickets
     await asyncio.to_thread(IDS.write_text, json.dumps(ids))
 
 

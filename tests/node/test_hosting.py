@@ -10,7 +10,7 @@ from orbit_lite.errors import OverloadedError
 from orbit_lite.rpc import Cardinality
 
 
-async def test_a_call_that_finds_a_long_line_is_refused_at_once(monkeypatch, tmp_path):
+async def test_a_call_that_finds_a_long_queue_is_refused_at_once(monkeypatch, tmp_path):
     monkeypatch.setattr("orbit_lite.rpc.client.pool_endpoint.MAX_WAITING", 1)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         async with OrbitNode(data_dir=tmp_path) as node:

@@ -170,7 +170,7 @@ async def test_a_handler_that_stops_reading_inside_a_message_delays_no_other_mes
 
 
 @virtual_time
-async def test_a_sender_that_stops_waiting_leaves_another_sender_of_its_stream_in_line():
+async def test_a_sender_that_stops_waiting_leaves_another_sender_of_its_stream_waiting():
     class TwoSenders(Rows):
         async def down(self, call):
             await call.send_message(bytes(200_000))

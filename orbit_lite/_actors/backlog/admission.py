@@ -18,12 +18,12 @@ from orbit_lite.errors import OverloadedError, quote
 
 #: An actor counts as slow, and gets fewer slots, if a slot was in use for so many seconds.
 _SLOW = 1.0
-#: Once `_MOST_WAITING` wait in all, a line of `_LONG_LINE` takes no more work. The rest waits on disk.
-_MOST_WAITING, _LONG_LINE = 10_000, 100
+#: Once `_MOST_WAITING` wait in all, a queue of `_LONG_QUEUE` takes no more work. The rest waits on disk.
+_MOST_WAITING, _LONG_QUEUE = 10_000, 100
 
 
 @dataclass(slots=True)
-class _Line:
+class _Semaphore:
     """The semaphore of one actor: it says which steps and scheduled calls may call the actor now, and which wait.
 
     Attributes:
@@ -54,24 +54,24 @@ class Admission:
     def __init__(self, first: int, most: int) -> None:
         self.waiting = 0
         self._first, self._most = first, most
-        self._lines: dict[Hashable, _Line] = {}
+        self._semaphores: dict[Hashable, _Semaphore] = {}
         self._numbers = itertools.count()
 
     @property
     def actors(self) -> int:
         """The number of actors that are serving at least one admitted step or scheduled call."""
-        return len(self._lines)
+        return len(self._semaphores)
 
     def try_enter(self, actor: Hashable, who: object) -> bool:
         """Take a free slot of an actor for the work `who`, without waiting. Return whether `who` has a slot.
 
         After True, `leave` must follow.
         """
-        if (line := self._lines.get(actor)) is None:
-            line = self._lines[actor] = _Line(self._first)
-        if len(line.holders) < line.slots:
-            line.holders[who] = asyncio.get_running_loop().time()
-        return who in line.holders
+        if (semaphore := self._semaphores.get(actor)) is None:
+            semaphore = self._semaphores[actor] = _Semaphore(self._first)
+        if len(semaphore.holders) < semaphore.slots:
+            semaphore.holders[who] = asyncio.get_running_loop().time()
+        return who in semaphore.holders
 
     async def enter(self, actor: Hashable, who: object, since: int) -> None:
         """Acquire a slot of an actor's semaphore for a workflow step or a scheduled call, and wait if none is free.
@@ -88,8 +88,8 @@ class Admission:
         """
         if self.try_enter(actor, who):
             return
-        queue = self._lines[actor].queue
-        if self.waiting >= _MOST_WAITING and len(queue) >= _LONG_LINE and since >= queue[0][0]:
+        queue = self._semaphores[actor].queue
+        if self.waiting >= _MOST_WAITING and len(queue) >= _LONG_QUEUE and since >= queue[0][0]:
             raise OverloadedError(f"{len(queue)} others wait for {quote(str(actor))}")
         turn = asyncio.get_running_loop().create_future()
         heappush(queue, (since, next(self._numbers), who, turn))
@@ -101,23 +101,25 @@ class Admission:
 
     def waiting_for(self, actor: Hashable) -> int:
         """Return how many workflow steps and scheduled calls are waiting for permission to call an actor."""
-        line = self._lines.get(actor)
-        return 0 if line is None else len(line.queue)
+        semaphore = self._semaphores.get(actor)
+        return 0 if semaphore is None else len(semaphore.queue)
 
     def leave(self, actor: Hashable, who: object) -> None:
         """Release the slot of an actor's semaphore that the step or scheduled call `who` holds, if it holds one.
 
         Free slots go to the oldest waiters.
         """
-        if (line := self._lines.get(actor)) is None or (began := line.holders.pop(who, None)) is None:
+        if (semaphore := self._semaphores.get(actor)) is None or (began := semaphore.holders.pop(who, None)) is None:
             return
-        if line.queue:
-            now = line.queue[0][3].get_loop().time()
-            line.slots = min(line.slots + 1, self._most) if now - began < _SLOW else max(line.slots // 2, 1)
-            while line.queue and len(line.holders) < line.slots:
-                _, _, following, turn = heappop(line.queue)
+        if semaphore.queue:
+            now = semaphore.queue[0][3].get_loop().time()
+            semaphore.slots = (
+                min(semaphore.slots + 1, self._most) if now - began < _SLOW else max(semaphore.slots // 2, 1)
+            )
+            while semaphore.queue and len(semaphore.holders) < semaphore.slots:
+                _, _, following, turn = heappop(semaphore.queue)
                 if not turn.done():
-                    line.holders[following] = now
+                    semaphore.holders[following] = now
                     turn.set_result(None)
-        if not line.holders:
-            del self._lines[actor]
+        if not semaphore.holders:
+            del self._semaphores[actor]

@@ -64,26 +64,26 @@ class Strain:
         self._round_began = None
 
 
-class PacedLine:
-    """A first-in, first-out line that lets calls begin singly or in small groups, with pauses in between.
+class PacedQueue:
+    """A first-in, first-out queue that lets calls begin singly or in small groups, with pauses in between.
 
     Args:
-        rounds: returns for how many rounds of the event loop the line pauses after a call.
+        rounds: returns for how many rounds of the event loop the queue pauses after a call.
         may_group: returns whether several calls may begin before each pause.
     """
 
     def __init__(self, rounds: Callable[[], int], may_group: Callable[[], bool] = lambda: False) -> None:
-        #: How many calls are in line.
+        #: How many calls are in the queue.
         self.waiting = 0
         self._rounds = rounds
         self._may_group = may_group
         self._turns = deque[asyncio.Future[None]]()
-        #: Whether the line neither measures a round nor pauses.
+        #: Whether the queue neither measures a round nor pauses.
         self._is_at_rest = True
         self._mean_round = 0.0
 
     async def wait(self, call: ActorCall, patience: float | None = None) -> bool:
-        """Wait until this line lets a call begin. Raises OrbitError if the call is ended early or times out meanwhile.
+        """Wait until this queue lets a call begin. Raises OrbitError if the call is ended early or times out meanwhile.
 
         Returns:
             True if the call may begin, or False if `patience` seconds have passed first.

@@ -234,7 +234,7 @@ class Probation:
             self._arriving.discard(call.reference)
 
     async def _admit(self, call: ActorCall, key: str, is_behind: bool) -> _AttemptRecord:
-        # The incarnations of the last open records, each with whether the call was first in line there.
+        # The incarnations of the last open records, each with whether the call was first in the queue there.
         number, incarnations = 0, dict[str, bool]()
         last_id, last = "", dict[str, str]()
         attempt = call.id if is_scheduled(call.id) else ""  # each attempt of a scheduled call has a new id

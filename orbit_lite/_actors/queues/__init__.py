@@ -9,7 +9,7 @@ declaring   `Queue`, which users write
 messages    what runs and queues tell each other
 batcher     takes the notifications of a node's runs to their queues
 actor       the queue's actor, which serves them and grants slots
-line        who is next; with `holders` for slots and their lending, and `rates`
+scheduler   who is next; with `holders` for slots and their lending, and `rates`
 rows        what a queue saves; `table` reads and writes that in a turn, and `listing` reads it without the actor
 audit       finds the queued runs that their queue has lost
 """

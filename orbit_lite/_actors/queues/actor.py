@@ -1,6 +1,6 @@
 """The actor of a queue: the one place in the cluster that gives out the queue's slots.
 
-A turn applies a batch of notifications to the `Line`, and takes from it the tickets that get a slot. Once that is
+A turn applies a batch of notifications to the `Scheduler`, and takes from it the tickets that get a slot. Once that is
 durable, background tasks tell the runs of those tickets. Any of these calls may be lost. So while the queue has work,
 it has a scheduled call, the tick, at which it compares its holders with the rows of their runs.
 
@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from orbit_lite._actors.queues.batcher import Batcher
-from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.messages import Notification, QueueOperation, Reply, TicketEvent, parse_notifications
+from orbit_lite._actors.queues.scheduler import Scheduler
 from orbit_lite._actors.queues.table import Table
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import saved_run
@@ -84,13 +84,13 @@ class QueueActor:
     """
 
     state: Pace
-    _line: Line
+    _scheduler: Scheduler
 
     def __init__(self, batcher: Batcher) -> None:
         self._batcher = batcher
-        #: The `Pace.turns` that `_line` agrees with. A turn that is rolled back leaves the two different.
-        self._line_version: int | None = None
-        #: Whether the line had tickets when it was loaded. They may come from a restored backup whose work is paused.
+        #: The `Pace.turns` that `_scheduler` agrees with. A turn that is rolled back leaves the two different.
+        self._scheduler_version: int | None = None
+        #: Whether the queue had tickets when it was loaded. They may come from a restored backup whose work is paused.
         self._has_old_runs = False
         #: The ids of the tickets whose grants are under way.
         self._granting: set[str] = set()
@@ -117,73 +117,73 @@ class QueueActor:
         Returns:
             The fields of a `Reply`, as a list.
         """
-        is_fresh = self._line_version != self.state.turns
-        self._line_version = None
+        is_fresh = self._scheduler_version != self.state.turns
+        self._scheduler_version = None
         if is_fresh:
             await self._load()
-        line = self._line
-        line.now = self._turns.records.now()
+        scheduler = self._scheduler
+        scheduler.now = self._turns.records.now()
         name = str(self._turns.activation.actor.key.value)
-        line.declare(self._batcher.declared_limits(name) or limits or line.summary.limits)
-        if self.state.changed > line.now + SLACK_MS:
-            line.note_set_back()
-            self.state.changed = line.now
+        scheduler.declare(self._batcher.declared_limits(name) or limits or scheduler.summary.limits)
+        if self.state.changed > scheduler.now + SLACK_MS:
+            scheduler.note_set_back()
+            self.state.changed = scheduler.now
             self._next_check = 0.0
 
         if operation == QueueOperation.PAUSE:
-            line.summary.is_paused = True
+            scheduler.summary.is_paused = True
         elif operation == QueueOperation.UNPAUSE:
-            line.summary.is_paused = False
+            scheduler.summary.is_paused = False
         notifications = parse_notifications(news)
-        await line.expect([notification.ticket for notification in notifications])
+        await scheduler.expect([notification.ticket for notification in notifications])
         for notification in notifications:
             await self._apply(notification)
 
         is_held = self._has_old_runs and await self._is_held_by_restore()
-        granted, due = await line.grant(0 if is_held else _MAX_GRANTS - len(self._granting))
-        line.save()
+        granted, due = await scheduler.grant(0 if is_held else _MAX_GRANTS - len(self._granting))
+        scheduler.save()
         if granted or news:
-            self.state.changed = line.now
+            self.state.changed = scheduler.now
 
         is_tick = operation == QueueOperation.TICK
-        self._schedule_tick(line.now + _MIN_CHECK_INTERVAL if is_held else due, is_tick=is_tick)
+        self._schedule_tick(scheduler.now + _MIN_CHECK_INTERVAL if is_held else due, is_tick=is_tick)
         to_check: list[Ticket] = []
-        if (is_tick or is_fresh) and line.now >= self._next_check and not is_held:
-            to_check = list(line.holders)
+        if (is_tick or is_fresh) and scheduler.now >= self._next_check and not is_held:
+            to_check = list(scheduler.holders)
         if granted or to_check:
-            self._batcher.spawn(self._after_turn(line, self._turns.activation.version, granted, to_check))
+            self._batcher.spawn(self._after_turn(scheduler, self._turns.activation.version, granted, to_check))
 
         self.state.turns += 1
-        self._line_version = self.state.turns
-        self._last_grant_times += [line.now] * len(granted)
+        self._scheduler_version = self.state.turns
+        self._last_grant_times += [scheduler.now] * len(granted)
         return list(Reply(self._is_wait_long(), [ticket.id for ticket in granted]))
 
     locals()[WORKFLOW] = _serve  # that name is no identifier
 
     async def _load(self) -> None:
-        self._line = Line(Table(Spaces(self._turns.activation, self._turns)))
-        await self._line.load()
-        self._has_old_runs = bool(self._line.summary.depth or self._line.holders)
+        self._scheduler = Scheduler(Table(Spaces(self._turns.activation, self._turns)))
+        await self._scheduler.load()
+        self._has_old_runs = bool(self._scheduler.summary.depth or self._scheduler.holders)
 
     async def _apply(self, notification: Notification) -> None:
         ticket = notification.ticket
         match notification.event:
             case TicketEvent.ENTER:
-                await self._line.enter(ticket)
+                await self._scheduler.enter(ticket)
             case TicketEvent.BEGIN:
-                await self._line.begin(ticket)
+                await self._scheduler.begin(ticket)
             case TicketEvent.END:
-                await self._line.end(ticket)
+                await self._scheduler.end(ticket)
             case TicketEvent.DROP:
-                await self._line.drop(ticket)
+                await self._scheduler.drop(ticket)
             case TicketEvent.PUT_OFF:
                 await self._put_off(ticket)
 
     async def _put_off(self, ticket: Ticket) -> None:
         """Drop the ticket of a run whose actor cannot be activated, and schedule a call that queues the run again."""
-        await self._line.drop(ticket)
+        await self._scheduler.drop(ticket)
         arguments = json.dumps(["wake", ticket.run])
-        due = self._line.now + _MIN_CHECK_INTERVAL
+        due = self._scheduler.now + _MIN_CHECK_INTERVAL
         self._turns.schedule(LaterCall(ticket.id, actor_from_text(ticket.actor), WORKFLOW, arguments, due))
 
     async def _is_held_by_restore(self) -> bool:
@@ -202,7 +202,7 @@ class QueueActor:
             is_tick: the running call is itself the tick, so no other tick is scheduled.
         """
         state = self.state
-        now = self._line.now
+        now = self._scheduler.now
         is_lost = state.due < now - _MAX_URGENT_CHECK_INTERVAL
         if is_tick or is_lost:
             state.due = 0
@@ -219,22 +219,22 @@ class QueueActor:
         The result is infinite if the queue has nothing to do. The longer the queue has gone without a change, the
         longer the interval between checks.
         """
-        line = self._line
-        has_work = line.holders or (line.summary.depth and not line.summary.is_paused)
+        scheduler = self._scheduler
+        has_work = scheduler.holders or (scheduler.summary.depth and not scheduler.summary.is_paused)
         if not has_work:
             return math.inf
-        interval = max((line.now - self.state.changed) // 4, _MIN_CHECK_INTERVAL)
-        max_interval = _MAX_URGENT_CHECK_INTERVAL if line.summary.depth else _MAX_CHECK_INTERVAL
-        return line.now + min(interval, max_interval)
+        interval = max((scheduler.now - self.state.changed) // 4, _MIN_CHECK_INTERVAL)
+        max_interval = _MAX_URGENT_CHECK_INTERVAL if scheduler.summary.depth else _MAX_CHECK_INTERVAL
+        return scheduler.now + min(interval, max_interval)
 
     def _is_wait_long(self) -> bool:
-        is_fast = self._line.now - self._last_grant_times[0] < 1_000
-        return self._line.summary.depth > (_SHORT_DEPTH_IF_FAST if is_fast else _SHORT_DEPTH)
+        is_fast = self._scheduler.now - self._last_grant_times[0] < 1_000
+        return self._scheduler.summary.depth > (_SHORT_DEPTH_IF_FAST if is_fast else _SHORT_DEPTH)
 
     # ------------------------------------------------------------ in background tasks, which may raise OrbitError
 
     async def _after_turn(
-        self, line: Line, version: int, granted: Sequence[Ticket], to_check: Sequence[Ticket]
+        self, scheduler: Scheduler, version: int, granted: Sequence[Ticket], to_check: Sequence[Ticket]
     ) -> None:
         """Wait until the changes of one call of the queue (a turn) are durable, and then act on them.
 
@@ -242,13 +242,13 @@ class QueueActor:
         the turn was rolled back.
 
         Args:
-            line: the `Line` that the turn has used.
+            scheduler: the `Scheduler` that the turn has used.
             version: the version of the queue's saved record before the turn.
             granted: the tickets that have got a slot in the turn.
             to_check: the tickets with a slot that are to be compared with the saved state of their runs.
         """
         turns = self._turns
-        was_rolled_back = line is not self._line or turns.activation.version == version
+        was_rolled_back = scheduler is not self._scheduler or turns.activation.version == version
         if was_rolled_back:
             return
         self._granting.update(ticket.id for ticket in granted)
@@ -257,9 +257,9 @@ class QueueActor:
         for ticket in granted:
             self._batcher.spawn(self._grant(ticket))
         if to_check:
-            self._next_check = line.now + _MIN_CHECK_INTERVAL / 2 + _CHECK_INTERVAL_PER_HOLDER * len(to_check)
+            self._next_check = scheduler.now + _MIN_CHECK_INTERVAL / 2 + _CHECK_INTERVAL_PER_HOLDER * len(to_check)
         for ticket in to_check:
-            if ticket.id in line.holders and ticket.id not in self._granting and turns.commits.is_alive:
+            if ticket.id in scheduler.holders and ticket.id not in self._granting and turns.commits.is_alive:
                 with suppress(OrbitError):
                     await self._check(ticket)
 
@@ -276,7 +276,7 @@ class QueueActor:
             event = await self._event_after_failed_grant(ticket)
         finally:
             self._granting.discard(ticket.id)
-        if event is not TicketEvent.BEGIN or self._line.holders.is_starting(ticket.id):  # only rates need a start
+        if event is not TicketEvent.BEGIN or self._scheduler.holders.is_starting(ticket.id):  # only rates need a start
             self._batcher.notify(event, ticket)
 
     async def _event_after_failed_grant(self, ticket: Ticket) -> TicketEvent:
@@ -297,9 +297,9 @@ class QueueActor:
         if run is None or not run.has_ticket(ticket):
             self._batcher.spawn(self._end_unless_kept(ticket))
         elif run.status is not RunState.QUEUED and not await self._is_orphan(ticket, run):
-            if self._line.holders.is_starting(ticket.id):
+            if self._scheduler.holders.is_starting(ticket.id):
                 self._batcher.notify(TicketEvent.BEGIN, ticket)
-        elif ticket.id in self._line.holders and ticket.id not in self._granting:
+        elif ticket.id in self._scheduler.holders and ticket.id not in self._granting:
             self._granting.add(ticket.id)
             self._batcher.spawn(self._grant(ticket))
 
@@ -310,7 +310,7 @@ class QueueActor:
         the slot.
         """
         await asyncio.sleep(_END_PATIENCE)  # usually the run's own notification is on its way
-        if ticket.id not in self._line.holders or ticket.id in self._granting:
+        if ticket.id not in self._scheduler.holders or ticket.id in self._granting:
             return
         answer = None
         self._granting.add(ticket.id)

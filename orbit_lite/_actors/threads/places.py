@@ -35,7 +35,7 @@ class Places:
         self._serials = count(1)
         self._nested: OrderedDict[Job, None] = OrderedDict()
         #: By kind, the jobs that wait, each with a serial number.
-        self._lines: dict[str, OrderedDict[Job, int]] = {}
+        self._queues: dict[str, OrderedDict[Job, int]] = {}
         #: By queue, a serial number for when it has last got a thread.
         self._served: dict[str, int] = {}
         #: The same by kind.
@@ -48,7 +48,7 @@ class Places:
     @property
     def waiting(self) -> list[Job]:
         """The jobs without a thread."""
-        return [*self._nested, *(job for line in self._lines.values() for job in line)]
+        return [*self._nested, *(job for queue in self._queues.values() for job in queue)]
 
     def add(self, job: Job, *, is_nested: bool) -> None:
         """Add a job to the jobs that wait for a thread.
@@ -58,16 +58,16 @@ class Places:
         if is_nested:
             self._nested[job] = None
         else:
-            self._lines.setdefault(job.kind, OrderedDict())[job] = next(self._serials)
+            self._queues.setdefault(job.kind, OrderedDict())[job] = next(self._serials)
 
     def remove(self, job: Job) -> None:
         """Remove a job from the jobs that wait for a thread. Do nothing if it is not among them."""
         self._nested.pop(job, None)
-        line = self._lines.get(job.kind)
-        if line is not None:
-            line.pop(job, None)
-            if not line:
-                del self._lines[job.kind]
+        queue = self._queues.get(job.kind)
+        if queue is not None:
+            queue.pop(job, None)
+            if not queue:
+                del self._queues[job.kind]
 
     def take_next(self, is_in_pace: Callable[[Job], bool], new: Job | None) -> Job | None:
         """Choose the next waiting job that may start on a thread now, remove it from the waiting jobs, and return it.
@@ -82,18 +82,18 @@ class Places:
             return None
         if self._nested and len(self.holders) < self._size:
             return self._nested.popitem(last=False)[0]
-        lines = sorted(self._lines.values(), key=self._rank) if len(self._lines) > 1 else self._lines.values()
-        for line in lines:
-            job = next(iter(line))
+        queues = sorted(self._queues.values(), key=self._rank) if len(self._queues) > 1 else self._queues.values()
+        for queue in queues:
+            job = next(iter(queue))
             if self._has_place(job, is_new=job is new) and is_in_pace(job):
                 self.remove(job)
                 self._served[job.queue] = self._served_kinds[job.kind] = next(self._serials)
                 return job
         return None
 
-    def _rank(self, line: OrderedDict[Job, int]) -> tuple[int, ...]:
-        """Return the key by which the first job of a line competes for a thread. The lowest key wins."""
-        job, serial = next(iter(line.items()))
+    def _rank(self, queue: OrderedDict[Job, int]) -> tuple[int, ...]:
+        """Return the key by which the first job of a queue competes for a thread. The lowest key wins."""
+        job, serial = next(iter(queue.items()))
         kinds = [other.kind for other in self.holders if other.queue == job.queue]
         of_queue = len(kinds), self._served.get(job.queue, 0)
         if job.queue or job.lane is Lane.CALLER:

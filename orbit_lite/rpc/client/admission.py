@@ -2,9 +2,9 @@
 
 The modules `breaker` and `limit` decide. This module carries their decisions out, and reports them in logs and metrics.
 
-An open breaker refuses calls. Unary calls above the limit wait in line, so a burst takes longer but loses nothing. They
-wait for half of their timeout at most: under lasting overload, the server would otherwise get only calls that expire
-there.
+An open breaker refuses calls. Unary calls above the limit wait in a queue, so a burst takes longer but loses nothing.
+They wait for half of their timeout at most: under lasting overload, the server would otherwise get only calls that
+expire there.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from orbit_lite.telemetry.metrics import Sample
 log = logging.getLogger("orbit_lite.rpc")
 
 #: Maximum queue length. It fits all calls that were running or waiting for a connection when the overload began.
-LONGEST_LINE = 2 * MAX_WAITING
+LONGEST_QUEUE = 2 * MAX_WAITING
 #: The share of an endpoint at its limit: balancers use it only if no other has room.
 _LAST_RESORT = 1e-9
 
@@ -41,11 +41,11 @@ class Admission:
     """Decides whether a call to the endpoint at `url` may begin, by a circuit breaker and a concurrency limit.
 
     Args:
-        bounds_line: whether to refuse a call at once if `LONGEST_LINE` calls wait.
+        bounds_queue: whether to refuse a call at once if `LONGEST_QUEUE` calls wait.
     """
 
-    def __init__(self, url: str, config: BreakerConfig, *, bounds_line: bool = True) -> None:
-        self._bounds_line = bounds_line
+    def __init__(self, url: str, config: BreakerConfig, *, bounds_queue: bool = True) -> None:
+        self._bounds_queue = bounds_queue
         self.config = config
         has_default_times = all(isinstance(time, DefaultValue) for time in (config.open_time, config.max_open_time))
         self.breaker = Breaker(config, config.open_time if has_default_times else inf)
@@ -53,7 +53,7 @@ class Admission:
         #: While this is false, calls need neither `admit` nor `succeeded`.
         self.is_active = self.limit.is_active
         #: The calls that wait for a place, the oldest first.
-        self.line: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+        self.wait_queue: OrderedDict[asyncio.Future[None], None] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
         self._url = url
         self._last_fault = ""
@@ -68,7 +68,7 @@ class Admission:
         return share * _LAST_RESORT if self.is_active and not self._has_room(now) else share
 
     def _has_room(self, now: float) -> bool:
-        return not self.line and self.limit.has_room(now)
+        return not self.wait_queue and self.limit.has_room(now)
 
     def admit_at_once(self, *, is_unary: bool) -> bool:
         """Admit a call and return True, if the breaker and the concurrency limit allow it now. Else return False."""
@@ -98,9 +98,11 @@ class Admission:
         if not is_unary or self._has_room(now):
             self.limit.in_flight += is_unary
             return
-        if self._bounds_line and len(self.line) >= LONGEST_LINE:
+        if self._bounds_queue and len(self.wait_queue) >= LONGEST_QUEUE:
             self._refused["limit"] += 1
-            raise OverloadedError(f"the server is overloaded, and {len(self.line)} calls wait for it", peer=self._url)
+            raise OverloadedError(
+                f"the server is overloaded, and {len(self.wait_queue)} calls wait for it", peer=self._url
+            )
         try:
             async with asyncio.timeout(None if deadline == inf else (deadline - now) / 2):
                 await self._wait()
@@ -110,17 +112,17 @@ class Admission:
             setting = "the server's max_queue_time or max_thread_wait"
             if self.config.latency_tolerance is not None:
                 setting = f"latency_tolerance, or {setting}"
-            holdup.has_waited_in_line = True
+            holdup.has_waited_in_queue = True
             raise LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn ({setting})", peer=self._url) from None
 
     async def _wait(self) -> None:
         place = cancel_before_close(asyncio.get_running_loop().create_future())
-        self.line[place] = None
+        self.wait_queue[place] = None
         self._advance()
         try:
             await place
         except asyncio.CancelledError:
-            self.line.pop(place, None)
+            self.wait_queue.pop(place, None)
             self.limit.in_flight -= not place.cancelled()  # it had just got its place
             self._advance()
             raise
@@ -129,12 +131,12 @@ class Admission:
         """Free the place that an admitted unary call has held under the concurrency limit."""
         if self.limit.in_flight:  # the garbage collector may end a call after `_drop_remains`
             self.limit.in_flight -= 1
-        if self.line:
+        if self.wait_queue:
             self._advance()
 
     def _drop_remains(self) -> None:
         """Forget the calls of an event loop that will not run again."""
-        self.line.clear()
+        self.wait_queue.clear()
         self.limit.in_flight = 0
         self._timer = None
 
@@ -148,14 +150,14 @@ class Admission:
             is_timer: True if that timer has called this method.
         """
         now = monotonic()
-        while self.line and self.limit.has_room(now):
-            if not (place := self.line.popitem(last=False)[0]).done():
+        while self.wait_queue and self.limit.has_room(now):
+            if not (place := self.wait_queue.popitem(last=False)[0]).done():
                 self.limit.in_flight += 1
                 place.set_result(None)
-        if self._timer is not None and (is_timer or not self.line):
+        if self._timer is not None and (is_timer or not self.wait_queue):
             self._timer.cancel()
             self._timer = None
-        if self.line and self._timer is None:
+        if self.wait_queue and self._timer is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(max(0.0, self.limit.doubles_at - now), self._advance, True, context=Context())
 

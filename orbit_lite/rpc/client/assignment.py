@@ -1,7 +1,7 @@
 """Choose the connection for a call: the pool's decisions for one endpoint, without I/O.
 
 A connection is being dialled, then open, then perhaps retiring: it takes no new calls and closes when its last one
-ends. A call gets a connection at once or waits in line. The rules:
+ends. A call gets a connection at once or waits in a queue. The rules:
 
 - A call goes to the open connection with the fewest calls, never beyond the peer's limit.
 - Another connection is dialled only when all open ones are saturated. The first dial is made alone, since it shows
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 #: Jitter of the maximum age, as a fraction: connections opened together must not end together (gRFC A9).
 AGE_JITTER = 0.1
-#: The length of a long line for one endpoint. A node refuses further calls, and other pools limit their wait.
+#: The length of a long queue for one endpoint. A node refuses further calls, and other pools limit their wait.
 MAX_WAITING = 10_000
 #: More calls than a connection ever has.
 _MANY = 1_000_000_000
@@ -177,7 +177,7 @@ class Assignment:
         return slot.limit == self._limit(slot, now)
 
     def leave(self, waiter: Waiter, now: float) -> None:
-        """Remove a waiter from the line. If it has got a connection meanwhile, the next waiter gets that connection."""
+        """Remove a waiter from the queue. If it has got a connection meanwhile, the next waiter gets that one."""
         if waiter.slot is not None:
             slot, waiter.slot = waiter.slot, None
             self.ended(slot, now)

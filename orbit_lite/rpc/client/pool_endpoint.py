@@ -1,7 +1,7 @@
 """One endpoint of a pool: dials, waits, closes and counts, as `assignment` decides.
 
 A caller waits only for a connection. If it is cancelled meanwhile, others lose nothing: the dial continues for them,
-and a connection that the caller has just got goes to the next in line.
+and a connection that the caller has just got goes to the next waiter.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class PoolEndpoint:
     The statistics are kept when connections close.
 
     Args:
-        bounds_lines: whether to refuse a call at once if it finds a long line. Otherwise the call waits for at most
+        bounds_queues: whether to refuse a call at once if it finds a long queue. Otherwise the call waits for at most
             half of its time.
     """
 
@@ -137,11 +137,11 @@ class PoolEndpoint:
         compression: str | None = None,
         interceptors: Sequence[Interceptor] = (),
         tracing: CallTracing | None = None,
-        bounds_lines: bool = False,
+        bounds_queues: bool = False,
     ) -> None:
         self.endpoint = endpoint
         self.config = config
-        self.admission = Admission(endpoint.url, breaker, bounds_line=bounds_lines)
+        self.admission = Admission(endpoint.url, breaker, bounds_queue=bounds_queues)
         self.share = self.admission.share
         self.observers: list[Observer] = []
         #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
@@ -163,14 +163,14 @@ class PoolEndpoint:
         self.limit_pause = LimitPause()
         self._last_backoff = (0.0, 0.0)  # the start and the end of the delay before the last dial that has failed
         self._warnings = LogLimit()
-        max_waiting = MAX_WAITING if bounds_lines else inf
+        max_waiting = MAX_WAITING if bounds_queues else inf
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint, max_waiting)
         self.latency: float | None = None
         """Moving average in seconds; None before the first sample."""
         #: The unary calls, by method.
         self.calls = CallStats()
         self._requests = self._errors = self._dials = self._dial_failures = 0
-        self._line: dict[Waiter, asyncio.Future[None]] = {}
+        self._wait_queue: dict[Waiter, asyncio.Future[None]] = {}
         self._dialling = Tasks()
         self._last_failure = "cannot connect"
         self._gone = ""  # why the peer was given up; empty once it is reached again
@@ -185,7 +185,7 @@ class PoolEndpoint:
     @property
     def open_calls(self) -> int:
         """Number of calls that have a connection or wait for one."""
-        return len(self._line) + len(self.admission.line) + self.assignment.open_calls
+        return len(self._wait_queue) + len(self.admission.wait_queue) + self.assignment.open_calls
 
     def claim_loop(self) -> None:
         """Prepare the endpoint for the running event loop. Raises ConfigurationError if another open loop uses it."""
@@ -193,7 +193,7 @@ class PoolEndpoint:
         if not self._is_closed and self.dialer.claim.take():
             self.dialer.drop_remains()
             self.assignment.abandon()
-            self._line.clear()
+            self._wait_queue.clear()
             self.admission._drop_remains()
             self._dialling = Tasks()
             while self.assignment.dials:
@@ -209,7 +209,7 @@ class PoolEndpoint:
 
     def acquire_at_once(self, now: float) -> Slot | None:
         """Return a connection like `acquire`, or None if the call would have to wait."""
-        if self._is_closed or self._line or not self.dialer.claim.is_here():
+        if self._is_closed or self._wait_queue or not self.dialer.claim.is_here():
             return None
         assignment = self.assignment
         slot = assignment.take(now)
@@ -226,7 +226,7 @@ class PoolEndpoint:
 
         Args:
             avoid: the connection on which the call has failed before. It is used only if there is no other.
-            deadline: the call's deadline. It serves only to fail early, as in a long line:
+            deadline: the call's deadline. It serves only to fail early, as in a long queue:
                 if no connection is usable, and the backoff
                 delays the next dial beyond the deadline, ConnectError is raised at once. This method does not time
                 out at the deadline, so the caller must enforce it.
@@ -252,7 +252,7 @@ class PoolEndpoint:
             holdup = holdup or Holdup()
             try:
                 if len(self.assignment.waiting) > MAX_WAITING:
-                    return await self._wait_in_long_line(verdict, Deadline.min(deadline, current_deadline()), holdup)
+                    return await self._wait_in_long_queue(verdict, Deadline.min(deadline, current_deadline()), holdup)
                 return await self._wait(verdict)
             except ConnectError:
                 holdup.redial_wait = self.redial_wait(now)
@@ -268,14 +268,14 @@ class PoolEndpoint:
         start, end = self._last_backoff
         return max(0.0, end - max(start, since))
 
-    async def _wait_in_long_line(self, waiter: Waiter, deadline: Deadline | None, holdup: Holdup) -> Slot:
+    async def _wait_in_long_queue(self, waiter: Waiter, deadline: Deadline | None, holdup: Holdup) -> Slot:
         """Wait for at most half of the call's time, so that an overloaded server gets calls that it can answer."""
         try:
             async with asyncio.timeout(None if deadline is None else deadline.remaining() / 2):
                 return await self._wait(waiter)
         except TimeoutError:
             problem = f"the call waited behind {MAX_WAITING} others for half of its timeout"
-            holdup.has_waited_in_line = True
+            holdup.has_waited_in_queue = True
             raise OverloadedError(f"{problem} (max_connections_per_endpoint)", peer=self.endpoint.url) from None
 
     def explain_wait(self) -> str:
@@ -289,7 +289,7 @@ class PoolEndpoint:
         return limit
 
     async def _wait(self, waiter: Waiter) -> Slot:
-        granted = self._line[waiter] = cancel_before_close(asyncio.get_running_loop().create_future())
+        granted = self._wait_queue[waiter] = cancel_before_close(asyncio.get_running_loop().create_future())
         try:
             self.carry_out()
             collect_while_stuck(self._first_without_stream)
@@ -307,7 +307,7 @@ class PoolEndpoint:
             raise
         finally:
             granted.cancel()
-            self._line.pop(waiter, None)
+            self._wait_queue.pop(waiter, None)
             del granted  # breaks the cycle between a failed future and its error
 
     def _first_without_stream(self) -> object:
@@ -318,7 +318,7 @@ class PoolEndpoint:
         """
         assignment = self.assignment
         is_at_limit = len(assignment.slots) + assignment.dials >= assignment.max_connections
-        return next(iter(self._line), None) if is_at_limit else None
+        return next(iter(self._wait_queue), None) if is_at_limit else None
 
     def release(self, slot: Slot) -> None:
         """Give back the connection of a call that has ended."""
@@ -377,7 +377,7 @@ class PoolEndpoint:
     def carry_out(self) -> None:
         """Act on the decisions of `assignment`: wake calls that have got a connection, close connections, and dial."""
         for waiter in self.assignment.granted:
-            settle([self._line[waiter]], None)
+            settle([self._wait_queue[waiter]], None)
         self.assignment.granted.clear()
         self._close_unneeded()
         while not self._is_closed and (delay := self.assignment.dial_due(monotonic())) is not None:
@@ -395,7 +395,7 @@ class PoolEndpoint:
     def _dialled(self, dial: asyncio.Task[None]) -> None:
         if dial.cancelled():
             self.assignment.dial_cancelled()
-            if self._line:  # `asyncio.run` has cancelled all tasks, and some of those make calls as they clean up
+            if self._wait_queue:  # `asyncio.run` has cancelled all tasks, and some of those make calls as they clean up
                 self.carry_out()
 
     async def _run_dial(self, delay: float) -> None:
@@ -450,7 +450,7 @@ class PoolEndpoint:
             # Each waiter needs its own error, to complete and raise.
             failure = ConnectError(problem, peer=self.endpoint.url)
             failure.__cause__ = error
-            settle([self._line[waiter]], failure)
+            settle([self._wait_queue[waiter]], failure)
 
     # ------------------------------------------------------------ upkeep
 
@@ -476,7 +476,7 @@ class PoolEndpoint:
         """
         self._gone = reason
         for waiter in self.assignment.abandon():
-            settle([self._line[waiter]], ConnectError(reason, peer=self.endpoint.url))
+            settle([self._wait_queue[waiter]], ConnectError(reason, peer=self.endpoint.url))
 
     async def close(self) -> None:
         """Close every connection, and fail the calls that wait for a connection. It is safe to call `close` again."""
@@ -484,7 +484,7 @@ class PoolEndpoint:
             self.claim_loop()
         self._is_closed = True
         for waiter in self.assignment.abandon():
-            settle([self._line[waiter]], self._closed_error())
+            settle([self._wait_queue[waiter]], self._closed_error())
         await self._dialling.cancel()
         self.assignment.slots.clear()
         self.dialer.close("the pool was closed")
@@ -503,7 +503,7 @@ class PoolEndpoint:
             "transport_requests_total": stats.requests,
             "transport_errors_total": stats.errors,
             "transport_latency_ms": stats.average_latency_ms,
-            "pool_waiting_calls": len(assignment.waiting) + len(self.admission.line),
+            "pool_waiting_calls": len(assignment.waiting) + len(self.admission.wait_queue),
             "pool_dials_total": stats.dials,
             "pool_dial_failures_total": stats.dial_failures,
             "breaker_state": int(BreakerState.OPEN if is_unreachable else self.admission.breaker.state(monotonic())),

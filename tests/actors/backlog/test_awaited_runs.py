@@ -93,7 +93,7 @@ async def test_a_delayed_run_is_awaited_and_started_once(orbit, way, monkeypatch
     if is_on_disk := way == "on disk":
         way = "behind"
         monkeypatch.setattr(admission, "_MOST_WAITING", 0)
-        monkeypatch.setattr(admission, "_LONG_LINE", 1)
+        monkeypatch.setattr(admission, "_LONG_QUEUE", 1)
     await orbit.launch(getattr(orbit.actor(Clerk, "first"), way.replace("by name", "behind")), 35)
     await asyncio.sleep(1)
     for key in range(3):

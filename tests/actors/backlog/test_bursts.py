@@ -122,9 +122,9 @@ async def test_slow_steps_of_different_actors_run_side_by_side(orbit, kind):
 @pytest.mark.parametrize("kind", KINDS[:2])
 @pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
 @virtual_time
-async def test_a_long_line_waits_on_disk(orbit, monkeypatch, kind):
+async def test_a_long_queue_waits_on_disk(orbit, monkeypatch, kind):
     monkeypatch.setattr(admission, "_MOST_WAITING", 3)
-    monkeypatch.setattr(admission, "_LONG_LINE", 3)
+    monkeypatch.setattr(admission, "_LONG_QUEUE", 3)
     results = asyncio.ensure_future(buy(orbit, 20, kind, 1))
     await asyncio.sleep(0.5)
     assert orbit.system._workflows.executions == 7

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite import Queue, actor, workflow
-from orbit_lite._actors.queues.line import Line
+from orbit_lite._actors.queues.scheduler import Scheduler
 from orbit_lite.errors import InvocationFailed, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode
 from tests.actors.queues.test_queues import Seen, finish, jobs, launch, left_in
@@ -150,8 +150,8 @@ async def test_the_cancellation_of_a_retried_run_does_not_queue():
 
 @pytest.mark.parametrize("limits", [{"concurrency_per_key": 1}, {"rate_per_key": "1/1s"}])
 async def test_a_grant_does_not_look_at_each_parent_that_waits_for_a_key(monkeypatch, limits):
-    first, reads = Line._first, []
-    monkeypatch.setattr(Line, "_first", lambda self, group: reads.append(group) or first(self, group))
+    first, reads = Scheduler._first, []
+    monkeypatch.setattr(Scheduler, "_first", lambda self, group: reads.append(group) or first(self, group))
     cls = family(Queue("q", **limits), Seen())
     async with MemoryNode(actors=[cls]) as node:
         await finish([await node.launch(node.actor(cls, key).chain, "a", queue_key=key) for key in range(15)])

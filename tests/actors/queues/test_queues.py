@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from orbit_lite import Queue, actor, workflow
 from orbit_lite._actors.queues import audit
-from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.queues.scheduler import Scheduler
 from orbit_lite._actors.runs.layout import QUEUE
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
@@ -355,11 +355,11 @@ async def test_runs_that_enter_a_long_queue_together_share_its_reads(monkeypatch
 @pytest.mark.slow
 @pytest.mark.parametrize(("delay", "most"), [(0, 1), (11, 3)])
 async def test_a_backlog_does_not_poll_even_if_its_queue_is_slow(monkeypatch, delay, most):
-    async def slowly(self, count, grant=Line.grant):
+    async def slowly(self, count, grant=Scheduler.grant):
         await asyncio.sleep(delay)
         return await grant(self, count)
 
-    monkeypatch.setattr(Line, "grant", slowly)
+    monkeypatch.setattr(Scheduler, "grant", slowly)
     look, looks = Dequeuing.check, []
     monkeypatch.setattr(Dequeuing, "check", lambda self, run: looks.append(run.id) or look(self, run))
     cls = jobs(Queue("q", rate="1/1h"), Seen())

@@ -283,7 +283,9 @@ def replaying(is_wanted):
     deliver, save, confirm = Ledger.deliver, Ledger.write_rows, Ledger.confirm
 
     def lose_or_deliver(ledger):
-        if any(ledger.line.values()) and not (ledger.results or ledger.unsaved or ledger.host.is_writing_without_turn):
+        if any(ledger.outcome_queue.values()) and not (
+            ledger.results or ledger.unsaved or ledger.host.is_writing_without_turn
+        ):
             lose(ledger.host, ledger.run.id)
             raise ClusterError("lost")
         deliver(ledger)

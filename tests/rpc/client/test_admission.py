@@ -1,4 +1,4 @@
-"""Calls above an endpoint's concurrency limit wait in line."""
+"""Calls above an endpoint's concurrency limit wait in a queue."""
 
 from __future__ import annotations
 
@@ -31,35 +31,35 @@ def full(clock: list[float]) -> Admission:
     return admission
 
 
-async def line_up(admission: Admission, count: int) -> list[asyncio.Task[None]]:
+async def enqueue(admission: Admission, count: int) -> list[asyncio.Task[None]]:
     tasks = [asyncio.create_task(admission.admit(inf, is_unary=True)) for _ in range(count)]
     await asyncio.sleep(0)
     return tasks
 
 
 async def test_a_cancelled_call_leaves_its_place_to_the_next(full: Admission) -> None:
-    before, after, following = await line_up(full, 3)
+    before, after, following = await enqueue(full, 3)
     before.cancel()
     full.release()
     after.cancel()
     await following
-    assert (full.limit.in_flight, len(full.line)) == (LOWEST, 0)
+    assert (full.limit.in_flight, len(full.wait_queue)) == (LOWEST, 0)
 
 
 async def test_calls_that_never_end_do_not_lock_the_others_out(full: Admission, clock: list[float]) -> None:
-    """They may be long polls, or wait for the very calls that are in line."""
-    waiting = await line_up(full, LOWEST)
-    assert len(full.line) == LOWEST
+    """They may be long polls, or wait for the very calls that are in the queue."""
+    waiting = await enqueue(full, LOWEST)
+    assert len(full.wait_queue) == LOWEST
     clock[0] += 1
     await asyncio.gather(*waiting)
 
 
-async def test_the_wait_and_the_line_are_limited(full: Admission, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_wait_and_the_queue_are_limited(full: Admission, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(LoadShed, match="8 calls at a time") as refused:
         await full.admit(0.002, is_unary=True)
     assert refused.value.executed is Executed.NO
-    monkeypatch.setattr("orbit_lite.rpc.client.admission.LONGEST_LINE", 0)
+    monkeypatch.setattr("orbit_lite.rpc.client.admission.LONGEST_QUEUE", 0)
     with pytest.raises(OverloadedError, match="calls wait"):
         await full.admit(inf, is_unary=True)
     await full.admit(inf, is_unary=False)
-    assert (full.limit.in_flight, len(full.line)) == (LOWEST, 0)
+    assert (full.limit.in_flight, len(full.wait_queue)) == (LOWEST, 0)

@@ -159,7 +159,7 @@ def test_waiting_calls_are_served_in_order() -> None:
     assert second.slot is None
 
 
-def test_calls_beyond_the_limit_of_the_line_are_refused() -> None:
+def test_calls_beyond_the_limit_of_the_queue_are_refused() -> None:
     pool = make(max_waiting=2)
     wait(pool), wait(pool)
     with pytest.raises(OverloadedError, match="2 calls wait for a connection"):

@@ -65,7 +65,7 @@ async def test_waiting_and_new_calls_of_an_actor_run_once_in_the_order_in_which_
     await asyncio.gather(*calls)
     assert away.ran == requests
     assert away.attempts < 620
-    assert not away.retries._lines
+    assert not away.retries._queues
 
 
 @virtual_time
@@ -80,7 +80,7 @@ async def test_calls_of_a_busy_actor_far_away_catch_up_after_a_refusal():
             away.error = None
     assert len(away.ran) == len(requests)
     assert away.ran == requests
-    assert not away.retries._lines
+    assert not away.retries._queues
     await asyncio.gather(*calls)
 
 
@@ -117,7 +117,7 @@ async def test_each_caller_gets_its_last_refusal_before_orbit_rs_gives_up(refusa
             await asyncio.wait_for(away.call(request("away")), 29.5)
 
     await asyncio.gather(*(call_after(0.7 * number) for number in range(callers)))
-    assert not away.retries._lines
+    assert not away.retries._queues
 
 
 @pytest.mark.parametrize(("refusal_seconds", "outage"), [(0.03, 22), (10, 9)])

@@ -8,7 +8,7 @@ inbox       sends signals
 children    the calls between a parent and its children
 queueing    a run's side of its queue, with `reports` to the queue and the `lending` of slots
 halting     saves a pause or an end, and tells the callers in `waiters`
-slots       the places that a step holds in the lines of its actors
+slots       the places that a step holds in the queues of its actors
 receipts    saves a step's row while the actor is busy
 stops       saves a cancellation or termination while the actor is busy
 effects     lets a step's function outlive the activation; `runners` asks another process for its outcome

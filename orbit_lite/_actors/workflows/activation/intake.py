@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from orbit_lite._actors.backlog.pacing import PacedLine, Strain
+from orbit_lite._actors.backlog.pacing import PacedQueue, Strain
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import is_from_accepted_work
 from orbit_lite.errors import OverloadedError
@@ -19,7 +19,7 @@ from orbit_lite.model.records import UPKEEP, is_scheduled
 
 #: From so many waiting steps and calls on, launches and upkeep give way. They also do while the loop is strained.
 _LONG_BACKLOG: Final = 100
-#: Rounds of the event loop for which each line then pauses after a call.
+#: Rounds of the event loop for which each queue then pauses after a call.
 _ROUNDS: Final = 4
 #: Launches, which are no accepted work, pause for one more round for so many waiting steps and calls,
 _WAITING_PER_ROUND: Final = 2
@@ -41,7 +41,7 @@ class Intake:
     """Slows down the start of further workflow runs while an actor system is busy.
 
     Two kinds of calls are delayed: launches of new runs, and upkeep calls, which recover, wake or delete existing runs.
-    All upkeep calls wait in one line. Launches wait in a separate line for each actor type. A new run adds work only
+    All upkeep calls wait in one queue. Launches wait in a separate queue for each actor type. A new run adds work only
     for its own type, so only the waiting work of that type delays its launch.
 
     Args:
@@ -54,8 +54,8 @@ class Intake:
         self._backlog_of = backlog_of
         self.strain = Strain()
         #: By actor type, once a launch of that type has had to wait.
-        self._launches: dict[str, PacedLine] = {}
-        self._upkeep = PacedLine(self._upkeep_rounds, may_group=lambda: backlog() < _LONG_BACKLOG)
+        self._launches: dict[str, PacedQueue] = {}
+        self._upkeep = PacedQueue(self._upkeep_rounds, may_group=lambda: backlog() < _LONG_BACKLOG)
 
     def delays_launch(self, call: ActorCall) -> bool:
         """Return whether a call that launches a workflow run must wait because the node is busy.
@@ -67,8 +67,8 @@ class Intake:
         if call.is_accepted or call.transaction is not None or is_from_accepted_work(call.id):
             return False
         actor_type = call.reference.addressable_type
-        line = self._launches.get(actor_type)
-        if line is not None and line.waiting:
+        queue = self._launches.get(actor_type)
+        if queue is not None and queue.waiting:
             return True
         return self._launch_rounds(actor_type) > 0
 
@@ -82,7 +82,7 @@ class Intake:
         """
         actor_type = call.reference.addressable_type
         if actor_type not in self._launches:
-            self._launches[actor_type] = PacedLine(partial(self._launch_rounds, actor_type))
+            self._launches[actor_type] = PacedQueue(partial(self._launch_rounds, actor_type))
         patience = (call.deadline - asyncio.get_running_loop().time()) / 2
         if await self._launches[actor_type].wait(call, patience):
             return

@@ -213,7 +213,7 @@ class Queueing:
         self._inbox.send(Signal(owner.signal, "null", run=owner.run))
 
     async def drop_claim(self, claim_id: str) -> None:
-        """Delete a slot request, and tell its queue to free the request's slot or its place in line.
+        """Delete a slot request, and tell its queue to free the request's slot or its place among the waiting.
 
         When a run calls a workflow that has a queue, a slot request is the row that represents the call in that queue.
         """

@@ -28,7 +28,7 @@ _MAX_CHILDREN: Final = 8
 async def is_delayed(
     shared: Surroundings, search: DeadlockDetector, run_id: str, trail: Trail, is_waiter_in_mailbox: bool
 ) -> bool:
-    """Return whether a run is slow only because of load: the run, or work that it awaits, is waiting in line.
+    """Return whether a run is slow only because of load: the run, or work that it awaits, is waiting in a queue.
 
     A call that waits for such a run must not time out. Raises OrbitError.
 

@@ -127,9 +127,9 @@ class Driver:
             if replay.is_cancelled and await self._hold_new_children():
                 continue
 
-            if ledger.unsaved and not notifications.unread and not ledger.line and run.status is _RUNNING:
+            if ledger.unsaved and not notifications.unread and not ledger.outcome_queue and run.status is _RUNNING:
                 await host.save(self._write_rows)
-                if ledger.unsaved or ledger.results or ledger.line or tasks.is_stopped:
+                if ledger.unsaved or ledger.results or ledger.outcome_queue or tasks.is_stopped:
                     continue
 
             due = agenda.next_time()
@@ -147,14 +147,18 @@ class Driver:
                 or ledger.unsaved
                 or (is_due and (run.status is not _RUNNING or agenda.expired(now)))
             ):
-                await (notifications.wait() if ledger.line else host.turn(self._take_event))
+                await (notifications.wait() if ledger.outcome_queue else host.turn(self._take_event))
             elif progress.waiting.claims.needs_update:
                 await progress.waiting.claims.update()
             elif is_due:
                 self._begin_due_steps(now)
                 if tasks.attempts and not agenda.steps and not agenda.timers:
                     await notifications.wait()
-            elif tasks.attempts or ledger.line or (NEVER < due <= now + _MAX_WAIT_IN_MEMORY and run.status is _RUNNING):
+            elif (
+                tasks.attempts
+                or ledger.outcome_queue
+                or (NEVER < due <= now + _MAX_WAIT_IN_MEMORY and run.status is _RUNNING)
+            ):
                 await (notifications.wait() if due == NEVER else notifications.wait_at_most((due - now) / 1000))
             elif not await self._wait_on_disk(due):
                 break
@@ -252,7 +256,7 @@ class Driver:
             return
         with_effect = {attempt.request for attempt in self._under_way if attempt.has_outside_effect}
         for step in list(self._tasks.attempts):
-            if step.row is None or step.row.number not in numbers or step in self._ledger.line:
+            if step.row is None or step.row.number not in numbers or step in self._ledger.outcome_queue:
                 continue
             if step in with_effect:
                 self.progress.interrupted.add(step)
@@ -272,7 +276,7 @@ class Driver:
             self.progress.take_requests()
         for request in list(self._tasks.attempts):
             self.progress.cancel_attempt(request)
-        while None in ledger.line.values():
+        while None in ledger.outcome_queue.values():
             await self._notifications.wait()
         ledger.deliver()
         if replay.mismatch:  # code that does not fit saves no request
@@ -294,7 +298,9 @@ class Driver:
         is_cancelled = False
         if ledger.unsaved and CANCEL in self._notifications.unread:
             is_cancelled = await host.rows.first_signal(run, CANCEL) is not None
-        if ledger.line:  # an outcome that the code has not seen may cancel a wait, which then must take no signal
+        if (
+            ledger.outcome_queue
+        ):  # an outcome that the code has not seen may cancel a wait, which then must take no signal
             return
         if run.id in self._stops.pending:
             return

@@ -2,7 +2,7 @@
 
 Each replay gives outcomes in the order of their rows' numbers, so that a race has the same winner every time. The first
 execution must keep that order, too. But an outcome gets its number before its commit, and that commit may be refused.
-So such an outcome takes a place in `Ledger.line`, and the later outcomes wait behind it until it is decided.
+So such an outcome takes a place in `Ledger.outcome_queue`, and the later outcomes wait behind it until it is decided.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Ledger:
         self.next_number = next_number
         #: The outcomes that have their numbers, and that the code has not got. The row is None until its commit is
         #: decided. The request is None for the run's cancellation.
-        self.line: dict[Request | None, StepRow | None] = OrderedDict()
+        self.outcome_queue: dict[Request | None, StepRow | None] = OrderedDict()
         #: The results of outside steps, as JSON text with its stamp, until they get their numbers.
         self.results: list[tuple[Request, str, str]] = []
         #: The requests that need a row: with their `outcome` if they have one, and else as started or cancelled.
@@ -170,32 +170,32 @@ class Ledger:
         """
         if came in self._delayed:
             came = self._delayed.start - 1
-        if any(other is not request for other in self.line):
+        if any(other is not request for other in self.outcome_queue):
             came = min(came, self.replay.timeline.now)
         row.came = max(came, row.began)
         row.by_structure = True
 
-    # ------------------------------------------------------------ the line of outcomes
+    # ------------------------------------------------------------ the queue of outcomes
 
     def reserve(self, request: Request) -> None:
         """Append a placeholder for a request's outcome to the queue of outcomes for the workflow's code.
 
         Use this while it is unknown whether the outcome's commit succeeds. Later outcomes wait behind the placeholder.
         """
-        self.line.pop(request, None)
-        self.line[request] = None
+        self.outcome_queue.pop(request, None)
+        self.outcome_queue[request] = None
 
     def settle(self, request: Request, row: StepRow | None) -> None:
         """Record how an attempt at a step has ended. `row` is the row that the attempt has saved, or None.
 
-        The attempt may have reserved a place in `line`, the queue of outcomes for the workflow's code. If `row` holds
+        The attempt may have reserved a place in `outcome_queue`, the outcomes for the workflow's code. If `row` holds
         the step's result or final failure, it takes that place. Otherwise the reservation is removed.
         """
-        if row is not None and row.is_outcome and request in self.line:
-            self.line[request] = row
+        if row is not None and row.is_outcome and request in self.outcome_queue:
+            self.outcome_queue[request] = row
             request.row = None
             return
-        self.line.pop(request, None)
+        self.outcome_queue.pop(request, None)
         if row is not None:
             request.row = row
             request.due = row.due
@@ -203,11 +203,11 @@ class Ledger:
     def confirm(self, request: Request) -> None:
         """Record that a step's commit has finished. This is for a step whose outcome the code got before the commit.
 
-        Until now, the step has stayed in `line`, the queue of outcomes, and has blocked the later outcomes. It is now
+        Until now, the step has stayed in `outcome_queue`, and has blocked the later outcomes. It is now
         removed, and only from now on does its outcome count as delivered. The method `date` needs that time, because it
         backdates any outcome that arrives while an earlier outcome is undelivered.
         """
-        del self.line[request]
+        del self.outcome_queue[request]
         self._delayed = range(self._delayed.start, self.host.now())
 
     def deliver(self) -> None:
@@ -221,11 +221,11 @@ class Ledger:
             if step.row is not None and step in self.replay.pending:
                 self._complete(step, step.row, result, stamp)
         self.results.clear()
-        while self.line:
-            request, row = next(iter(self.line.items()))
+        while self.outcome_queue:
+            request, row = next(iter(self.outcome_queue.items()))
             if row is None:
                 return
-            del self.line[request]
+            del self.outcome_queue[request]
             self._delayed = range(row.at, self.host.now())
             self.replay.offer(request, row)
 
@@ -246,9 +246,9 @@ class Ledger:
         outcome.stamp = stamp
         step.outcome = outcome
         self.unsaved.append(step)
-        if self.line:
+        if self.outcome_queue:
             self.date(step, outcome, outcome.at)
-            self.line[step] = outcome
+            self.outcome_queue[step] = outcome
         else:
             self.replay.offer(step, outcome)
 
@@ -293,7 +293,7 @@ class Ledger:
     def _write_outcome(self, request: Request | None, row: StepRow, came: int) -> None:
         self.date(request, row, came)
         self.host.rows.save_step(self.run, row, None if request is None else request.row)
-        self.line[request] = row
+        self.outcome_queue[request] = row
 
     # ------------------------------------------------------------ the unsaved rows, in a turn
 
@@ -315,7 +315,7 @@ class Ledger:
 
         If such a row starts or cancels a child run, the call that does so is scheduled too.
         """
-        if self.line:  # a request that seems new or cancelled may have an outcome by now
+        if self.outcome_queue:  # a request that seems new or cancelled may have an outcome by now
             return
         count = self.fitting() if len(self.unsaved) > 2 else 2  # any two fit
         requests = dict.fromkeys(self.unsaved[:count])

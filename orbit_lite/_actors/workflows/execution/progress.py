@@ -103,7 +103,7 @@ class Progress:
     def run_code(self) -> None:
         """Deliver all outcomes that are ready to the workflow's code, and run the code until it waits again."""
         ledger = self.ledger
-        if ledger.results or ledger.line:
+        if ledger.results or ledger.outcome_queue:
             ledger.deliver()
         while self._replay.advance():
             pass
@@ -146,7 +146,7 @@ class Progress:
 
     def cancel_attempt(self, request: Request) -> None:
         """Cancel the running attempt at a step, unless its outcome may already be part of a commit."""
-        if request in self.ledger.line:
+        if request in self.ledger.outcome_queue:
             return
         self.tasks.cancel_attempt(request)
         row = request.row
@@ -208,7 +208,7 @@ class Progress:
         That requires that no other step, signal, timeout or stop of the run is under way.
         """
         ledger = self.ledger
-        if len(self.tasks.attempts) != 1 or len(ledger.line) != 1 or ledger.results or ledger.unsaved:
+        if len(self.tasks.attempts) != 1 or len(ledger.outcome_queue) != 1 or ledger.results or ledger.unsaved:
             return False
         if not self.is_pending(request) or request in self.doubtful or self._replay.may_need_proof:
             return False
@@ -272,5 +272,5 @@ class Progress:
             self.ledger.confirm(request)
             return
         self.ledger.settle(request, row)
-        if request not in self.ledger.line:
+        if request not in self.ledger.outcome_queue:
             self.waiting.agenda.add(request)

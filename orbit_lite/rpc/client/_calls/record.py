@@ -20,12 +20,12 @@ class Holdup:
 
     Attributes:
         redial_wait: the seconds that the attempt has waited for the next dial to begin.
-        has_waited_in_line: whether the attempt has used up its time in a line, which a retry would join again.
+        has_waited_in_queue: whether the attempt has used up its time in a queue, which a retry would join again.
         breaker_pause: for how many more seconds the breaker that has refused the attempt stays open; inf = unknown.
     """
 
     redial_wait = 0.0
-    has_waited_in_line = False
+    has_waited_in_queue = False
     breaker_pause = inf
 
 

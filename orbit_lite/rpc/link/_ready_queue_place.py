@@ -1,4 +1,4 @@
-"""Take one connection through the line of an overloaded server: hold its events, stop its reading, and visit it."""
+"""Take one connection through the ready queue of a server: hold its events, stop its reading, and visit it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from orbit_lite._runtime.eager import may_start_now
 from orbit_lite.http2.events import Event
 from orbit_lite.http2.reading import FrameReader
-from orbit_lite.rpc.link._line_ticket import Ticket, first_ordinary_method
+from orbit_lite.rpc.link._ready_queue_ticket import Ticket, first_ordinary_method
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.outbox import Outbox
 from orbit_lite.rpc.link.settings import ConnectionSettings
@@ -30,12 +30,12 @@ class Occupant(Protocol):
 
 
 class Place:
-    """The place of one connection in its server's line. All its state is in `ticket`, so only the line keeps it.
+    """The place of one connection in the ready queue. All its state is in `ticket`, so only the queue keeps it.
 
     Args:
         reader: the connection's parser.
         take_steps: handles the held events, and what the parser has postponed, for a short time.
-        read_on: lets the connection go on outside the line.
+        read_on: lets the connection go on outside the queue.
     """
 
     __slots__ = ("_connection", "_read_on", "_reader", "_take_steps", "_ticket")
@@ -71,21 +71,21 @@ class Place:
         return []
 
     def _join(self, events: list[Event]) -> bool:
-        """Join the line if these events must wait, and return whether they must."""
+        """Join the queue if these events must wait, and return whether they must."""
         connection = self._connection
-        line = connection.settings.quota.line
-        # Where handlers begin only in the loop's next turn, the line would not see how long they take.
-        if line is None or not may_start_now(connection.loop):
+        ready_queue = connection.settings.quota.ready_queue
+        # Where handlers begin only in the loop's next turn, the queue would not see how long they take.
+        if ready_queue is None or not may_start_now(connection.loop):
             return False
         path = first_ordinary_method(events, connection.streams)
         if path is None:
             return False
         self._ticket.path = path
-        line.join(connection.loop, self._ticket, self._visit)
+        ready_queue.join(connection.loop, self._ticket, self._visit)
         return True
 
     def _visit(self) -> bool:
-        """Handle the held events, and what follows them. Return whether the connection stays in line."""
+        """Handle the held events, and what follows them. Return whether the connection stays in the queue."""
         connection, ticket = self._connection, self._ticket
         if connection.ended is not None:
             return False
@@ -95,10 +95,10 @@ class Place:
         ticket.is_visited = True
         try:
             self._take_steps()
-            stays = self._reader.has_more and connection.settings.quota.line is not None
+            stays = self._reader.has_more and connection.settings.quota.ready_queue is not None
         finally:  # also after a handler's SystemExit, since the loop may run again for a drain
             ticket.is_visited = False
-            if is_first_visit:  # as without a line, the queue time of the read's other requests counts from here
+            if is_first_visit:  # as without a queue, the queue time of the read's other requests counts from here
                 connection.last_received = began
             if not stays:
                 self._leave()

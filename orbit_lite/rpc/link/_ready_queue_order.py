@@ -1,4 +1,4 @@
-"""Decide which connections of the line go first. Without I/O.
+"""Decide which connections of the ready queue go first. Without I/O.
 
 A connection is *busy* if its last visit was long, and *quiet* otherwise. Before its first visit, it is busy if it calls
 the method of a recent long visit: clients replace a connection that waits, and would otherwise overtake all others.
@@ -11,9 +11,9 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import NamedTuple
 
-from orbit_lite.rpc.link._line_ticket import Ticket
+from orbit_lite.rpc.link._ready_queue_ticket import Ticket
 
-#: The seconds after which a connection takes no further step in its visit, and the line's share of the loop. A
+#: The seconds after which a connection takes no further step in its visit, and the queue's share of the loop. A
 #: larger share lengthens each turn of the loop, so that a handler with many `await`s no longer finishes in time.
 SHORT_VISIT = 0.03
 #: The seconds from which a connection's visit is long.
@@ -36,7 +36,7 @@ class Entry(NamedTuple):
 
 
 class Order:
-    """The quiet and the busy connections of a line, each in the order in which they have joined."""
+    """The quiet and the busy connections of a queue, each in the order in which they have joined."""
 
     def __init__(self) -> None:
         self.quiet: deque[Entry] = deque()

@@ -1,12 +1,12 @@
 """Let the connections of an overloaded server wait for each other, so that a turn of the event loop stays short.
 
-A connection waits for its *visit*, in which it begins its calls. The line advances in some turns of the loop. Quiet
-connections go first, and then busy ones. Each kind has the line's share of time, and the quiet connections at least as
-much as the busy ones took.
+A connection waits in the ready queue for its *visit*, in which it begins its calls. The queue advances in some turns of
+the loop. Quiet connections go first, and then busy ones. Each kind has the queue's share of time, and the quiet
+connections at least as much as the busy ones took.
 
-- `_line_ticket` has one connection's state, and decides how far that connection is read.
-- `_line_order` decides who goes first.
-- `_line_place` carries that out for one connection, and this module for the event loop.
+- `_ready_queue_ticket` has one connection's state, and decides how far that connection is read.
+- `_ready_queue_order` decides who goes first.
+- `_ready_queue_place` carries that out for one connection, and this module for the event loop.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from math import inf
 
-from orbit_lite.rpc.link._line_order import SHORT_VISIT, Entry, Order
-from orbit_lite.rpc.link._line_ticket import Ticket
+from orbit_lite.rpc.link._ready_queue_order import SHORT_VISIT, Entry, Order
+from orbit_lite.rpc.link._ready_queue_ticket import Ticket
 
-#: The line rests for so many turns of the loop, or seconds, since a new connection or a Raft message needs several.
+#: The queue rests for so many turns of the loop, or seconds, since a new connection or a Raft message needs several.
 _REST_TURNS = 8
 _REST = 0.001
 
 
-class Line:
+class ReadyQueue:
     """The connections of one server that wait for a visit."""
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Line:
         return self._is_scheduled or asyncio.get_running_loop().time() - self._advanced_at < SHORT_VISIT
 
     async def wait_unused(self, seconds: float) -> None:
-        """Wait until the line is no longer in use, at most for `seconds`."""
+        """Wait until the queue is no longer in use, at most for `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while self.is_in_use:  # noqa: ASYNC110  # no event shows that nothing more was read

@@ -1,6 +1,6 @@
 """The rules of one queue: who waits, who holds a slot, and who is next. Times are Unix milliseconds.
 
-Each queue key has its own line of tickets, and the keys themselves stand in one of two orders (see `rows`): READY if
+Each queue key has its own FIFO of tickets, and the keys themselves stand in one of two orders (see `rows`): READY if
 their first ticket may go, and TIMED if it waits for the key's rate. A key without a free slot is in neither. So a grant
 never skips anything, and neither its cost nor the queue's memory grows with the runs or keys that wait.
 
@@ -64,7 +64,7 @@ class _Timer(NamedTuple):
     key: str
 
 
-class Line:
+class Scheduler:
     """The waiting runs and the slot holders of one queue, and the rules that choose which run starts next.
 
     Each run is represented by a `Ticket`. Call `load` once before all other methods, and `save` at the end of each call

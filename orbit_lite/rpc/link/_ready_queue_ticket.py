@@ -1,6 +1,6 @@
-"""What one connection has in the line of an overloaded server, and how far the server reads it. Without I/O.
+"""What one connection has in the ready queue of an overloaded server, and how far the server reads it. Without I/O.
 
-A connection joins the line when it has read a part of an ordinary call. Its events are held until its visit, so its
+A connection joins the queue when it has read a part of an ordinary call. Its events are held until its visit, so its
 calls keep their order. Critical calls do not make a connection join.
 
 While only one call waits, the server reads on. So it sees whether that caller has left, and it knows the call's whole
@@ -19,7 +19,7 @@ from orbit_lite.http2.events import DataReceived, Event, RequestReceived, Reques
 from orbit_lite.http2.reading import FrameReader
 from orbit_lite.rpc.wire.overload import is_critical
 
-#: The bytes after which a connection in line is no longer read.
+#: The bytes after which a connection in the ready queue is no longer read.
 _MOST_HELD = 64 * 1024
 
 
@@ -53,17 +53,17 @@ def _opened_ids(events: Iterable[Event]) -> Iterator[int]:
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """The state of one connection in the line. Times are those of the event loop.
+    """The state of one connection in the queue. Times are those of the event loop.
 
     Attributes:
-        held: the events that wait for the connection's visit. None unless it is in line.
-        size: the bytes that it has read since it joined the line.
+        held: the events that wait for the connection's visit. None unless it is in the queue.
+        size: the bytes that it has read since it joined the queue.
         arrivals: when the request of each waiting call was read, by stream id. A cancelled call has no entry.
-        has_lone_call: whether it is in line, and no second call waits on it.
+        has_lone_call: whether it is in the queue, and no second call waits on it.
         is_visited: whether its visit is under way.
-        path: the method for which it has last joined the line.
+        path: the method for which it has last joined the queue.
         is_busy: whether its last visit was long. None before its first visit.
-        left_at: when it has last left the line.
+        left_at: when it has last left the queue.
     """
 
     held: list[Event] | None = None
@@ -82,7 +82,7 @@ class Ticket:
         return None if first is None else max(0, first - 2)
 
     def hold(self, events: list[Event], size: int, read_at: float, reader: FrameReader) -> None:
-        """Keep the events that `reader` has just parsed. The connection is then in line.
+        """Keep the events that `reader` has just parsed. The connection is then in the queue.
 
         Args:
             size: the new bytes. It is 0 for frames that the parser had postponed.
@@ -104,13 +104,13 @@ class Ticket:
         return self.has_lone_call and self.size <= _MOST_HELD and has_free_stream
 
     def take_held(self) -> list[Event]:
-        """Return the held events, and hold none. The connection stays in line."""
+        """Return the held events, and hold none. The connection stays in the queue."""
         events = self.held or []
         self.held = []
         return events
 
     def leave(self, now: float) -> None:
-        """Leave the line, and drop the events that are still held."""
+        """Leave the queue, and drop the events that are still held."""
         self.held = None
         self.size = 0
         self.arrivals.clear()
@@ -118,5 +118,5 @@ class Ticket:
         self.left_at = now
 
 
-#: Shared by the connections that have never met the line. Nothing may change it.
-NEVER_IN_LINE = Ticket()
+#: Shared by the connections that have never met the queue. Nothing may change it.
+NEVER_QUEUED = Ticket()

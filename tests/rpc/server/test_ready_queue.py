@@ -1,4 +1,4 @@
-"""The connections of an overloaded server wait in line. That costs their calls nothing but time."""
+"""The connections of an overloaded server wait in the ready queue. That costs their calls nothing but time."""
 
 import asyncio
 import socket
@@ -90,7 +90,7 @@ class Shop(AsyncExitStack):
         return channel
 
     async def overload(self):
-        """Keep the server busy until the test ends. Return when its connections wait in line."""
+        """Keep the server busy until the test ends. Return when its connections wait in the ready queue."""
 
         async def call_for_ever(channel):
             with suppress(OrbitError):
@@ -100,7 +100,7 @@ class Shop(AsyncExitStack):
         channels = [await self.connect() for _ in range(20)]
         self.load = [asyncio.create_task(call_for_ever(channel)) for channel in channels * 2]
         self.callback(self.end_load)
-        await until(lambda: self.server.queue.quota.line is not None)
+        await until(lambda: self.server.queue.quota.ready_queue is not None)
         await asyncio.sleep(ROUND)
 
     def end_load(self):
@@ -142,7 +142,7 @@ async def seconds_for(awaitable):
     return time.monotonic() - began
 
 
-async def in_line(awaitable):
+async def queued(awaitable):
     """Begin a call on a busy channel, and return its task when the server has read it."""
     task = asyncio.ensure_future(awaitable)
     await asyncio.sleep(1)
@@ -201,19 +201,19 @@ async def test_a_handler_begins_in_the_context_of_its_own_listener(shop, reserve
     assert await call(await shop.connect(), 0) == b"second"
 
 
-async def test_the_line_ends_with_the_overload(shop):
+async def test_the_ready_queue_ends_with_the_overload(shop):
     await shop.start()
     await shop.overload()
     channel = await shop.busy_channel()
-    waiting = await in_line(asyncio.gather(*(call(channel, 0.05) for _ in range(9))))
+    waiting = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(9))))
     shop.end_load()
     await waiting
     await asyncio.sleep(5)
-    assert shop.server.queue.quota.line is None
+    assert shop.server.queue.quota.ready_queue is None
 
 
 @pytest.mark.parametrize("other_work", [0.001, 0.05, 0.4])
-async def test_the_share_of_the_line_does_not_depend_on_other_work(shop, other_work):
+async def test_the_share_of_the_ready_queue_does_not_depend_on_other_work(shop, other_work):
     await shop.start()
     channels = [await shop.connect() for _ in range(60)]
     await shop.overload()
@@ -232,12 +232,12 @@ async def test_the_share_of_the_line_does_not_depend_on_other_work(shop, other_w
 
 
 @pytest.mark.usefixtures("_either_transport")
-async def test_calls_that_are_cancelled_in_line_do_not_run_and_leave_their_place_to_the_next(shop):
+async def test_calls_that_are_cancelled_in_the_queue_do_not_run_and_leave_their_place_to_the_next(shop):
     await shop.start()
     await shop.overload()
     channel = await shop.busy_channel()
     for _ in range(3):
-        (await in_line(call(channel, 0.05, "cancelled"))).cancel()
+        (await queued(call(channel, 0.05, "cancelled"))).cancel()
     assert await seconds_for(call(channel, 0.05)) < ROUND - 2
     assert b"cancelled" not in shop.begun
 
@@ -247,7 +247,7 @@ async def test_cancelled_calls_get_no_call_refused_for_the_limit_of_streams(shop
     await shop.overload()
     channel = await shop.busy_channel()
     for _ in range(3):
-        (await in_line(call(channel, 0.05))).cancel()
+        (await queued(call(channel, 0.05))).cancel()
     await call(channel, 0.05, "last")
     assert b"last" in shop.begun
 
@@ -262,7 +262,7 @@ def break_protocol(writer):
 
 
 @pytest.mark.parametrize("end", [asyncio.StreamWriter.write_eof, reset, break_protocol])
-async def test_the_call_of_a_connection_that_ends_in_line_does_not_run(shop, end):
+async def test_the_call_of_a_connection_that_ends_in_the_queue_does_not_run(shop, end):
     await shop.start(http2=Http2Config(settings_timeout=600))
     await shop.overload()
     _, writer = await send_raw_call(shop)
@@ -294,7 +294,7 @@ async def test_the_requests_of_a_waiting_connection_stay_with_their_sender(shop)
     others = set(shop.server._connections.open)
     channel = await shop.busy_channel()
     (connection,) = shop.server._connections.open - others
-    calls = await in_line(asyncio.gather(*(call(channel, 0, "large", size=30_000) for _ in range(100))))
+    calls = await queued(asyncio.gather(*(call(channel, 0, "large", size=30_000) for _ in range(100))))
     await asyncio.sleep(2)
     assert 0 < connection.h2.held <= 4
     assert connection.h2.budgets.received < 600_000
@@ -382,7 +382,7 @@ async def test_each_waiting_call_counts_its_wait_from_its_own_arrival(shop):
     await shop.start()
     await shop.overload()
     channel = await shop.busy_channel()
-    early = await in_line(is_shed(call(channel, 0, timeout=3 * ROUND)))
+    early = await queued(is_shed(call(channel, 0, timeout=3 * ROUND)))
     await asyncio.sleep(ROUND / 2 - 1)
     assert not await is_shed(call(channel, 0, timeout=3 * ROUND))
     assert await early
@@ -396,7 +396,7 @@ async def test_clients_that_replace_their_waiting_connections_get_no_call_shed(s
     await shop.start()
     channels = [await shop.connect(rpc.TransportConfig(retry_attempts=0)) for _ in range(20)]
     await asyncio.gather(*map(call_often, channels * 2))
-    assert shop.server.queue.quota.line is not None
+    assert shop.server.queue.quota.ready_queue is not None
 
 
 async def test_the_wait_for_a_first_visit_does_not_count_against_the_calls_behind_it(shop):
@@ -460,7 +460,7 @@ async def test_a_download_does_not_count_as_stalled_while_the_server_does_not_re
 async def test_a_full_server_does_not_take_a_waiting_connection_for_idle(shop):
     await shop.start(max_connections=21)
     await shop.overload()
-    waiting = await in_line(call(await shop.busy_channel(), 0.05))
+    waiting = await queued(call(await shop.busy_channel(), 0.05))
     connections = set(shop.server._connections.open)
     _, writer = await asyncio.open_connection(HOST, shop.port)
     shop.callback(writer.close)
@@ -473,7 +473,7 @@ async def test_a_retired_connection_finishes_its_waiting_call_and_is_then_closed
     await shop.overload()
     others = set(shop.server._connections.open)
     reader, _ = await send_raw_call(shop)
-    await until(lambda: any(connection.inbox.is_in_line for connection in shop.server._connections.open - others))
+    await until(lambda: any(connection.inbox.is_queued for connection in shop.server._connections.open - others))
     (connection,) = shop.server._connections.open - others
     connection.retire()
     await asyncio.sleep(0.6)
@@ -484,11 +484,11 @@ async def test_a_retired_connection_finishes_its_waiting_call_and_is_then_closed
 
 
 @pytest.mark.usefixtures("_either_transport")
-async def test_a_client_that_leaves_the_line_frees_its_connection(shop):
+async def test_a_client_that_leaves_the_ready_queue_frees_its_connection(shop):
     await shop.start()
     await shop.overload()
     channel = await shop.busy_channel()
-    waiting = await in_line(asyncio.gather(*(call(channel, 0.05) for _ in range(5)), return_exceptions=True))
+    waiting = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(5)), return_exceptions=True))
     channel.close()
     await waiting
     await until(lambda: shop.server.connections == 20)
@@ -496,12 +496,12 @@ async def test_a_client_that_leaves_the_line_frees_its_connection(shop):
 
 
 @pytest.mark.usefixtures("_either_transport")
-async def test_a_drain_finishes_the_calls_that_wait_in_line_or_behind_it(shop):
+async def test_a_drain_finishes_the_calls_that_wait_in_the_queue_or_behind_it(shop):
     await shop.start()
     await shop.overload()
     channel = await shop.busy_channel()
-    read = await in_line(asyncio.gather(*(call(channel, 0.05) for _ in range(3))))
-    unread = await in_line(call(channel, 0.05))
+    read = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(3))))
+    unread = await queued(call(channel, 0.05))
     assert await seconds_for(shop.server.drain(60)) < 3 * ROUND
     shop.server.close()
     await read
@@ -514,7 +514,7 @@ async def test_a_server_that_stops_sooner_tells_the_waiting_calls_that_they_have
     await shop.overload()
     channel = await shop.busy_channel()
     calls = (call(channel, 0.05, "late") for _ in range(3))
-    waiting = await in_line(asyncio.gather(*calls, return_exceptions=True))
+    waiting = await queued(asyncio.gather(*calls, return_exceptions=True))
     if grace is not None:
         assert await seconds_for(shop.server.drain(grace)) < grace + 1
     shop.server.close()
@@ -532,13 +532,13 @@ async def call_through_proxy(shop, timeout):
     return False
 
 
-async def test_a_proxy_that_dials_for_each_call_gets_no_call_shed_for_its_wait_in_line(shop):
+async def test_a_proxy_that_dials_for_each_call_gets_no_call_shed_for_its_wait_in_the_queue(shop):
     await shop.start()
     await shop.overload()
     assert all(await asyncio.gather(*[call_through_proxy(shop, 3 * ROUND) for _ in range(10)]))
 
 
-async def test_a_call_that_expires_in_line_gets_no_call_with_a_longer_timeout_shed(shop):
+async def test_a_call_that_expires_in_the_queue_gets_no_call_with_a_longer_timeout_shed(shop):
     await shop.start()
     await shop.overload()
     timeouts = [ROUND / 10, *[3 * ROUND] * 10]
