@@ -39,7 +39,7 @@ def demo(arguments: list[str]) -> NoReturn:
 
 
 def test(arguments: list[str]) -> NoReturn:
-    """Run nox; without arguments, its default sessions side by side."""
+    """Run nox; without arguments, its default sessions."""
     programs = prepare(ROOT / ".venv-test", TEST_TOOLS)
     share_pip_index()
     os.chdir(ROOT)

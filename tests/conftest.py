@@ -63,7 +63,7 @@ _PROFILE = os.environ.get("HYPOTHESIS_PROFILE", "default")
 settings.load_profile(_PROFILE)
 
 _TESTS = Path(__file__).parent
-#: The markers that noxfile.py gives to `--files-with`.
+#: The markers that the sessions of nox give to `--files-with`.
 _SESSION_MARKERS = {"quick", "upgrade", "pypy", "systems", "django6"}
 
 #: Only fuzzing has this limit, although one command line may start other checks beside it.

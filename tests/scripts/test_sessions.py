@@ -1,4 +1,4 @@
-"""No test falls between the sessions of noxfile.py, whatever its markers are."""
+"""No test falls between the sessions of nox, whatever its markers are."""
 
 import json
 import os
@@ -34,7 +34,9 @@ def sessions(monkeypatch):
     monkeypatch.setattr("nox.registry._REGISTRY", {})
     monkeypatch.setattr(shutil, "which", lambda name: None)  # nothing is prepared for npm
     os.environ.pop("UV_CONSTRAINT", None)
-    return runpy.run_path(str(ROOT / "noxfile.py"))
+    monkeypatch.setattr(sys, "path", sys.path.copy())  # noxfile.py adds .ci/
+    monkeypatch.setattr(sys, "argv", ["nox", "--list"])  # so it leaves the other file to this fixture
+    return runpy.run_path(str(ROOT / "noxfile.py")) | runpy.run_path(str(ROOT / ".ci/checks.py"))
 
 
 @pytest.fixture
@@ -90,7 +92,7 @@ def test_the_tests_that_sessions_name_exist(sessions):
     constants = repr([value for name, value in sessions.items() if name.isupper() and name != "PROJECT"])
     named = re.findall(r"(?<![=/])\btests/[\w/.*]+", constants)
     assert named
-    assert [path for path in named if not (ROOT / path).exists()] == [], "correct these paths in noxfile.py"
+    assert [path for path in named if not (ROOT / path).exists()] == [], "correct these paths in .ci/checks.py"
 
 
 def run_ci(folder, *command, failing="nothing"):
@@ -134,6 +136,14 @@ def test_ci_calls_those_sessions(sessions, tmp_path):
     called = sorted(tag for tag in in_gate + in_full if tag != "default")
     listed = json.loads(subprocess.check_output([sys.executable, "-m", "nox", "--list", "--json", "-t", *called]))
     assert sorted(tag for session in listed for tag in session["tags"]) == called
+
+
+@pytest.mark.parametrize(("options", "has_all"), [([], False), (["--verbose"], True)])
+def test_the_plain_list_shows_a_newcomer_four_checks(options, has_all):
+    pytest.importorskip("nox")
+    listed = subprocess.check_output([sys.executable, "-m", "nox", "--list", *options], cwd=ROOT, text=True)
+    names, first = set(re.findall(r"^[*-] (\w+)", listed, re.MULTILINE)), {"lint", "types", "tests", "pypy"}
+    assert names > first if has_all else names == first
 
 
 @pytest.mark.usefixtures("sessions")
