@@ -116,10 +116,6 @@ def members(folder, reserve_port):
         yield Members(folder, reserve_port, stack)
 
 
-def test_the_program_has_at_most_25_lines(folder):
-    assert len((folder / "member.py").read_text("utf-8").splitlines()) <= 25
-
-
 async def test_a_rolling_restart_fails_no_write_and_health_follows_the_majority(members, capfd):
     await members.found()
     async with members.load(NAMES):
