@@ -30,7 +30,6 @@ from orbit_lite.rpc.link.stream import SLICE
 from orbit_lite.rpc.server._driven import DrivenServerCall
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, StatusReply
-from orbit_lite.rpc.wire.headers import RESPONSE_HEAD
 from orbit_lite.rpc.wire.metadata import NOTHING
 
 _ALTERNATIVE, _COMMON = "x509_subject_alternative_name", "x509_common_name"
@@ -131,7 +130,8 @@ class Context:
         if self._packed and not call.has_sent_head:
             head: Any = call.stream.head
             if accepts(dict(head.fields).get("grpc-accept-encoding"), self._packed):
-                call.opening, self._encoding = (*RESPONSE_HEAD, ("grpc-encoding", self._packed)), self._packed
+                call.announce_encoding(self._packed)
+                self._encoding = self._packed
         if self._encoding:
             call.compress_replies("" if is_plain else self._encoding)
 
@@ -162,21 +162,21 @@ class Context:
 
     def _finish(self, error: OrbitError | None = None) -> None:
         """End the call with the status of `error`. Without an error, send the handler's status, by default OK."""
-        self._call.closing += self._trailers.encode()
+        self._call.add_trailers(self._trailers.encode())
         if error is not None:
-            self._call.finish(StatusReply(error.code, details_of(error)))
+            self._call._finish(StatusReply(error.code, details_of(error)))
         else:
             code = self._code or OK
             status = Status[code.name] if isinstance(code, api.StatusCode) else Status.UNKNOWN
-            self._call.finish(StatusReply(status, text_of(self._details or "")))
+            self._call._finish(StatusReply(status, text_of(self._details or "")))
 
     async def _conclude(self, reply: bytes | None) -> None:
         if reply is not None:
-            if self._packed or not self._call.hold(reply):
+            if self._packed or not self._call._hold(reply):
                 await self._send(reply)
-            if self._trailers is NOTHING and not self._details and self._call.finish_at_once():
+            if self._trailers is NOTHING and not self._details and self._call._finish_at_once():
                 return
-            await self._call.flush_reply()
+            await self._call._flush_reply()
         self._finish()
 
 

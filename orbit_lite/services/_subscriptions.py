@@ -132,7 +132,7 @@ def _draining() -> DrainingError:
 def _end(call: ServerCall[bytes, bytes], error: OrbitError) -> None:
     """End a subscriber's call with `error` and cancel its handler, without waiting for the subscriber to read."""
     if not call.is_over:
-        call.finish(status_of(error))
+        call._finish(status_of(error))
         if call.task is not None:
             call.task.cancel()
 

@@ -115,7 +115,7 @@ def transfer(kind):
     book(kind, -30)
     time.sleep(0.05)
     book(kind, 30)
-    if current_call().served().is_abandoned:
+    if current_call().served()._is_abandoned:
         book(f"left {kind}", 0)
 
 class Shop(ShopBase):

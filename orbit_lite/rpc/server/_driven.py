@@ -15,7 +15,8 @@ from orbit_lite.rpc.server.routes import Route
 from orbit_lite.rpc.server.serving import Server
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.wire.framing import frame_message
-from orbit_lite.rpc.wire.headers import RequestHead
+from orbit_lite.rpc.wire.headers import RESPONSE_HEAD, RequestHead
+from orbit_lite.rpc.wire.metadata import Headers
 
 
 class DrivenServerCall(ServerCall[bytes, bytes]):
@@ -37,10 +38,18 @@ class DrivenServerCall(ServerCall[bytes, bytes]):
         """Whether the response's headers were sent."""
         return self._head_sent
 
+    def announce_encoding(self, encoding: str) -> None:
+        """Name `encoding` in the response's header grpc-encoding. Call this before the headers are sent."""
+        self._opening = (*RESPONSE_HEAD, ("grpc-encoding", encoding))
+
+    def add_trailers(self, headers: Headers) -> None:
+        """Add encoded metadata to the trailers. Unlike `add_trailing_metadata`, this never raises."""
+        self._closing += headers
+
     def compress_replies(self, encoding: str) -> None:
         """Compress the following replies with `encoding`, such as "gzip". Pass "" to send them uncompressed.
 
-        The caller must make sure that the response's header grpc-encoding names the same compression.
+        The caller must have passed the same compression to `announce_encoding`.
         """
         self._frame = partial(self._served.frame, packed=encoding)  # type: ignore[call-arg]
 

@@ -52,7 +52,7 @@ class LoadReporter:
         precedes the handler), although it checks nothing.
         """
         self._calls += 1
-        self._measure(call.started)
+        self._measure(call._started)
         call.add_trailing_metadata(self._trailers)
 
     def _measure(self, now: float) -> None:

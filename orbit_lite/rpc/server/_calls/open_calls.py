@@ -72,14 +72,14 @@ def describe_calls(calls: Mapping[asyncio.Task[None], ServerCall[Any, Any]], job
             method=call._head.path,
             peer=call.peer,
             identity=call.caller,
-            age=now - call.started,
+            age=now - call._started,
             time_left=None if call.deadline is None else call.deadline.at - now,
             received=call._received,
             sent=call._sent,
-            status=Status.CANCELLED if call.is_abandoned else call.status,
+            status=Status.CANCELLED if call._is_abandoned else call.status,
             where=_where(task, jobs_of[call]) if call.has_begun else "has not begun",
         )
-        for task, call in sorted(calls.items(), key=lambda item: item[1].started)
+        for task, call in sorted(calls.items(), key=lambda item: item[1]._started)
     ]
 
 

@@ -84,9 +84,9 @@ class Places:
         """Free the place of a call whose handler has ended, if it has one."""
         if (counted := self.held.pop(call, None)) is not None:
             limit, crowd, timeout = counted
-            is_answered = not call.is_abandoned and call.status is not _EXPIRED
+            is_answered = not call._is_abandoned and call.status is not _EXPIRED
             limit.is_loop_late = self._attributes.queue.is_loop_late
-            limit.end(crowd, call.started, timeout, monotonic(), is_answered)
+            limit.end(crowd, call._started, timeout, monotonic(), is_answered)
 
     def _count_shed(self, cause: str) -> None:
         queue = self._attributes.queue
