@@ -14,7 +14,7 @@ from orbit_lite._values.changes.unknown import UNKNOWN, keep, with_unknown
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import computed_fields, has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
-from orbit_lite._values.hints import new_problems, problems_in, run_after_validators
+from orbit_lite._values.hints import misfit_for, new_problems, problems_in, run_after_validators
 from orbit_lite._values.plain import Misfit
 from orbit_lite.errors import quote
 
@@ -125,12 +125,6 @@ def generated_fields(fields: Sequence[Field]) -> set[str]:
     return {field.name for field in fields if not has_constant_default(field)}
 
 
-def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
-    """Turn a constructor's exception into a Misfit, which names the refused field if pydantic has reported it."""
-    problems = problems_in(error)
-    return _misfit_for(problems[0], fields) if problems else placed(error, "")
-
-
 def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: Container[str], run: Run) -> None:
     """Handle an exception from a class's constructor: return if it may be ignored, and raise Misfit otherwise.
 
@@ -147,13 +141,7 @@ def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: 
     if not problems:
         raise placed(error, "")
     if remaining:
-        raise _misfit_for(remaining[0], fields)
-
-
-def _misfit_for(first: Mapping[str, Any], fields: Sequence[Field]) -> Misfit:
-    names = {field.keyword: field.name for field in fields}
-    place = "".join(f"[{step}]" if isinstance(step, int) else f".{names.get(step, step)}" for step in first["loc"])
-    return placed(Misfit("is missing" if first["type"] == "missing" else f"is refused: {first['msg']}"), place)
+        raise misfit_for(remaining[0], fields)
 
 
 def set_fields(made: object, fields: Sequence[Field], given: Mapping[str, Any], run: Run) -> None:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import math
 import operator
 import sys
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
 
-from orbit_lite._values.base import ARGUMENT, Converter, Run
+from orbit_lite._values.base import ARGUMENT, Converter, Run, placed
 from orbit_lite._values.fields import Field, with_arguments
 from orbit_lite._values.plain import Constraints, Misfit, Named, shown
 from orbit_lite.model import Json
@@ -115,6 +115,18 @@ def problems_in(error: Exception) -> list[dict[str, Any]]:
     """Return the problems that pydantic's ValidationError lists; none for any other error."""
     is_pydantic = type(error).__module__.startswith("pydantic") and hasattr(error, "errors")
     return error.errors() if is_pydantic else []  # type: ignore[attr-defined]
+
+
+def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
+    """Turn a constructor's exception into a Misfit, which names the refused field if pydantic has reported it."""
+    problems = problems_in(error)
+    return misfit_for(problems[0], fields) if problems else placed(error, "")
+
+
+def misfit_for(first: Mapping[str, Any], fields: Sequence[Field]) -> Misfit:
+    names = {field.keyword: field.name for field in fields}
+    place = "".join(f"[{step}]" if isinstance(step, int) else f".{names.get(step, step)}" for step in first["loc"])
+    return placed(Misfit("is missing" if first["type"] == "missing" else f"is refused: {first['msg']}"), place)
 
 
 def new_problems(

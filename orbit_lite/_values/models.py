@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, get_args
 
 from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Gap, Run, misfit, placed
 from orbit_lite._values.changes.unknown import keep, with_unknown
-from orbit_lite._values.classes import check_excused, generated_fields, refusal, set_fields
+from orbit_lite._values.classes import check_excused, generated_fields, set_fields
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import computed_fields, may_generate
 from orbit_lite._values.fields import Field, config_of, fields_of, hint_of
-from orbit_lite._values.hints import new_problems, problems_in, run_after_validators
+from orbit_lite._values.hints import new_problems, problems_in, refusal, run_after_validators
 from orbit_lite._values.notes import note_of, noted
 from orbit_lite._values.plain import Misfit, name_of
 from orbit_lite.errors import ConfigurationError

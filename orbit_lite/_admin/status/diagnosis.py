@@ -3,24 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from dataclasses import KW_ONLY, dataclass, field
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
 
 from orbit_lite.config import suggestion
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import quoted
 from orbit_lite.converters.presence import Fields, each, fields, pairs
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.model import NodeId
-from orbit_lite.model.shards import node_of
-from orbit_lite.rpc import current_call
-from orbit_lite.services.callers import check_name, check_node
 from orbit_lite.telemetry.recorder import Event
 from orbit_proto.orbit import lite
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.examiner import Examiner
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,47 +131,6 @@ def unmatched(ruled: Iterable[str], hosted: set[str], unlisted: set[str]) -> Ite
             yield f"security.allow names the unknown {what}{suggestion(name, sorted(hosted))}"
 
 
-@dataclass(eq=False, repr=False)
-class DiagnosisService(lite.DiagnosisBase):
-    """Implements the gRPC service `orbit.lite.Diagnosis` on one node.
-
-    Attributes:
-        note: is called with each stall that another node or shard reports.
-        judge: returns whether an attempt of a call has crashed this node; see `Probation.verdict`.
-    """
-
-    node_id: str
-    node: Examiner
-    _: KW_ONLY
-    note: Callable[[Stall], None] = lambda _: None
-    judge: Callable[[str, str], Awaitable[bool | None]] | None = None
-
-    async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
-        """Return the node's description and measurements."""
-        return _ExaminationConverter.to_proto(await self.node.examine(thoroughly=examine_request.thoroughly))
-
-    async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
-        """Record another node's or shard's report that its event loop is blocked."""
-        check_node(current_call())
-        check_name(node_of(NodeId.parse(stall.node_id)))
-        self.note(_StallConverter.from_proto(stall))
-        return lite.NoteStallResponse()
-
-    async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
-        """Answer whether an earlier attempt at a call has crashed this node's process, or made the node lose its lease.
-
-        Another node asks this before it tries the call again, so that one call cannot bring down node after node.
-        """
-        check_node(current_call())
-        asked = judge_attempt_request
-        return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
-
-    async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
-        """Return this node's id and its recent events, such as its log lines."""
-        events = [_EventConverter.to_proto(event) for event in self.node.events]
-        return lite.ListEventsResponse(self.node_id, events)
-
-
 class DiagnosisClient:
     """The client of the gRPC service `orbit.lite.Diagnosis`.
 
@@ -191,17 +143,17 @@ class DiagnosisClient:
     async def examine(self, *, thoroughly: bool = True, timeout: float | None = None) -> Examination:
         """Return the node's description and measurements. Their texts are safe to print on a terminal."""
         answer = await self._stub.examine(lite.ExamineRequest(thoroughly), timeout=timeout)
-        return _ExaminationConverter.from_proto(answer)
+        return ExaminationConverter.from_proto(answer)
 
     async def events(self, *, timeout: float | None = None) -> tuple[str, tuple[Event, ...]]:
         """Return the node's id and its recent events, such as its log lines, the oldest first."""
         answer = await self._stub.list_events(lite.ListEventsRequest(), timeout=timeout)
-        return quote(answer.node_id), each(fields(answer), "events", _EventConverter.from_proto)
+        return quote(answer.node_id), each(fields(answer), "events", EventConverter.from_proto)
 
 
 async def send_stall(channel: Any, stall: Stall) -> None:
     """Tell the node behind `channel` about a stall, a period in which an event loop is blocked. Raises OrbitError."""
-    await lite.DiagnosisStub(channel).note_stall(_StallConverter.to_proto(stall))
+    await lite.DiagnosisStub(channel).note_stall(StallConverter.to_proto(stall))
 
 
 async def judge_attempt(channel: Any, incarnation: str, record_id: str, *, timeout: float) -> bool | None:
@@ -223,13 +175,13 @@ def _code_in(state: Fields) -> dict[str, str]:
     return {quote(name): quote(digest) for name, digest in pairs(state, "code").items()}
 
 
-class _ExaminationConverter(Converter[Examination, lite.ExamineResponse], text=quoted()):
+class ExaminationConverter(Converter[Examination, lite.ExamineResponse], text=quoted()):
     problems = Field(form=quoted(500))
     refusals = Field(form=quoted(1000))
     code = Custom(["code"], lambda code: [dict(code)], _code_in)
 
 
-class _StallConverter(Converter[Stall, lite.Stall], text=quoted()):
+class StallConverter(Converter[Stall, lite.Stall], text=quoted()):
     stack = Field(form=quoted(1000))
 
     @classmethod
@@ -243,5 +195,5 @@ class _ContactConverter(Converter[Contact, lite.Contact], text=quoted()):
     error = Field(form=quoted(500))
 
 
-class _EventConverter(Converter[Event, lite.Event]):
+class EventConverter(Converter[Event, lite.Event]):
     text = Field(form=quoted(500))

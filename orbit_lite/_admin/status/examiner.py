@@ -11,12 +11,21 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from pathlib import Path
 
 import orbit_lite
 from orbit_lite._admin.node import Node
-from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination, unmatched
+from orbit_lite._admin.status.diagnosis import (
+    Contact,
+    DiagnosisClient,
+    EventConverter,
+    Examination,
+    ExaminationConverter,
+    Stall,
+    StallConverter,
+    unmatched,
+)
 from orbit_lite._admin.status.disks import Disk, measure_disks
 from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite._runtime.outcomes import future_of
@@ -24,11 +33,14 @@ from orbit_lite._system.files import sync_whole
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import NodeView
+from orbit_lite.model import NodeId, NodeView
 from orbit_lite.model.messages import EVENTS_METHOD
-from orbit_lite.rpc import Unimplemented
+from orbit_lite.model.shards import node_of
+from orbit_lite.rpc import Unimplemented, current_call
+from orbit_lite.services.callers import check_name, check_node
 from orbit_lite.storage._data_dir import store_folders
 from orbit_lite.telemetry.recorder import Event, Recorder
+from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.security")
 
@@ -248,3 +260,44 @@ class CodeDigests:
                 if file := getattr(sys.modules.get(module), "__file__", None):
                     self._modules[module] = hashlib.sha256(b"\n".join(Path(file).read_bytes().splitlines())).digest()
         return self._modules[module]
+
+
+@dataclass(eq=False, repr=False)
+class DiagnosisService(lite.DiagnosisBase):
+    """Implements the gRPC service `orbit.lite.Diagnosis` on one node.
+
+    Attributes:
+        note: is called with each stall that another node or shard reports.
+        judge: returns whether an attempt of a call has crashed this node; see `Probation.verdict`.
+    """
+
+    node_id: str
+    node: Examiner
+    _: KW_ONLY
+    note: Callable[[Stall], None] = lambda _: None
+    judge: Callable[[str, str], Awaitable[bool | None]] | None = None
+
+    async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
+        """Return the node's description and measurements."""
+        return ExaminationConverter.to_proto(await self.node.examine(thoroughly=examine_request.thoroughly))
+
+    async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
+        """Record another node's or shard's report that its event loop is blocked."""
+        check_node(current_call())
+        check_name(node_of(NodeId.parse(stall.node_id)))
+        self.note(StallConverter.from_proto(stall))
+        return lite.NoteStallResponse()
+
+    async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
+        """Answer whether an earlier attempt at a call has crashed this node's process, or made the node lose its lease.
+
+        Another node asks this before it tries the call again, so that one call cannot bring down node after node.
+        """
+        check_node(current_call())
+        asked = judge_attempt_request
+        return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
+
+    async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
+        """Return this node's id and its recent events, such as its log lines."""
+        events = [EventConverter.to_proto(event) for event in self.node.events]
+        return lite.ListEventsResponse(self.node_id, events)

@@ -18,8 +18,8 @@ from dataclasses import MISSING
 from typing import Annotated, Any, NoReturn, get_args
 
 from orbit_lite._values.base import ARGUMENT, Converter, Load, Run, Trial, placed
-from orbit_lite._values.classes import refusal
 from orbit_lite._values.fields import config_of
+from orbit_lite._values.hints import refusal
 from orbit_lite._values.notes import note_of, noted
 
 #: The modes of validators that see a value before pydantic does, and their classes in `Annotated`.
