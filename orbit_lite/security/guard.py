@@ -13,6 +13,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Any, Final
 
+from orbit_lite._actors.idempotency import with_launcher
 from orbit_lite._store.answers import without_holder
 from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, Status, UniqueViolation, quote
 from orbit_lite.model import Identity, NodeId, Prepare, Role, TransactionMessage
@@ -21,7 +22,7 @@ from orbit_lite.rpc._decisions import decided
 from orbit_lite.rpc.tls import CallerIdentity
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.security.permissions import METHODS, Rules
-from orbit_lite.services.callers import CALLER_METADATA
+from orbit_lite.services.callers import CALLER_METADATA, Launcher
 from orbit_lite.telemetry import Sample
 
 _log = logging.getLogger("orbit_lite.security")
@@ -134,20 +135,20 @@ class Guard:
             raise self._denied(call, f"{quote(identity.name)} is of another cluster")
         return identity
 
-    def check_actor(self, actor: str, method: str) -> str | None:
+    def check_actor(self, actor: str, method: str) -> Launcher | None:
         """Raise AuthenticationError unless the current caller may call this method of this actor type.
 
         Calls from other nodes are always allowed. Such a call either comes from a client, which the other node has
         already checked, or from an actor, and actors may call anything. This method implements `AllowCall`.
 
         Returns:
-            The caller's name, if the call concerns a workflow run, and the rules restrict the caller to the runs
+            The caller, if the call concerns a workflow run, and the rules restrict the caller to the runs
             that it has launched itself. Otherwise None.
         """
         workflow = method.partition("$")[0] or method  # a call about a run counts as a call of its workflow
         if (caller := self._check_rules(actor, workflow)) is None or workflow == method:
             return None
-        return None if self._rules._allow_all_runs(actor, workflow, caller) else caller.name
+        return None if self._rules._allow_all_runs(actor, workflow, caller) else Launcher(caller.name, with_launcher)
 
     def _check_rules(self, actor: str, method: str | None = None) -> Identity | None:
         """Raise AuthenticationError unless the access rules let the current caller call `method` of the type `actor`.

@@ -57,7 +57,7 @@ class QueriesService(lite.QueriesBase):
     Args:
         allow: raises AuthenticationError if the caller may not query an actor type.
         allow_call: raises AuthenticationError if the caller may not see the runs of a workflow method. It returns the
-            caller's name if the caller may see only the runs that it has launched.
+            caller if the caller may see only the runs that it has launched.
     """
 
     def __init__(self, finder: Finder, allow: Callable[[str], None], allow_call: AllowCall | None = None) -> None:
@@ -85,7 +85,8 @@ class QueriesService(lite.QueriesBase):
         if not name or not asked.method:
             raise InvalidQuery("a listing of runs needs a type and a method")
         launcher = self._allow_call and self._allow_call(name, f"{asked.method}$status")
-        found, cursor = await self._answer(FindRuns(name, asked.method, only, asked.statuses, asked.after, 0, launcher))
+        own = launcher.name if launcher else None
+        found, cursor = await self._answer(FindRuns(name, asked.method, only, asked.statuses, asked.after, 0, own))
         runs = [lite.Run(references.to_proto(actor), run.id, run.method, run.status) for actor, run in found]
         return lite.ListRunsResponse(runs, cursor)
 

@@ -233,7 +233,7 @@ class Runs(lite.RunsBase):
         asked = start_run_request
         actor, name, arguments = _actor(asked), f"{asked.method}$start", asked.arguments or "[]"
         launcher = self._allow and self._allow(actor.addressable_type, name)
-        id: Json = [asked.id or None, launcher] if launcher else asked.id or None  # see `check_invocation`
+        id: Json = [asked.id or None, launcher.name] if launcher else asked.id or None  # see `check_invocation`
         place = place_of(asked.queue_key or None, asked.priority or None)
         hosted = self._system.registry.get(actor.addressable_type)
         if place and hosted and name in hosted.methods and not queue_of(hosted.methods[asked.method]):
