@@ -164,19 +164,19 @@ class Context:
         """End the call with the status of `error`. Without an error, send the handler's status, by default OK."""
         self._call.add_trailers(self._trailers.encode())
         if error is not None:
-            self._call._finish(StatusReply(error.code, details_of(error)))
+            self._call.finish(StatusReply(error.code, details_of(error)))
         else:
             code = self._code or OK
             status = Status[code.name] if isinstance(code, api.StatusCode) else Status.UNKNOWN
-            self._call._finish(StatusReply(status, text_of(self._details or "")))
+            self._call.finish(StatusReply(status, text_of(self._details or "")))
 
     async def _conclude(self, reply: bytes | None) -> None:
         if reply is not None:
-            if self._packed or not self._call._hold(reply):
+            if self._packed or not self._call.hold(reply):
                 await self._send(reply)
-            if self._trailers is NOTHING and not self._details and self._call._finish_at_once():
+            if self._trailers is NOTHING and not self._details and self._call.finish_at_once():
                 return
-            await self._call._flush_reply()
+            await self._call.flush_reply()
         self._finish()
 
 

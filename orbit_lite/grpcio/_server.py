@@ -187,11 +187,11 @@ class BaseServer:
         call.method = method_of(path, shape, bytes, bytes)
         self._running.add(call)
         try:
-            if (data := call._take_request()) is None and not handler.request_streaming:
+            if (data := call.take_request()) is None and not handler.request_streaming:
                 data = await call.recv_message()
             await self._answer(call, handler, getattr(handler, name), data)
         except ResourceExhausted as error:
-            call._finish(StatusReply(error.code, details_of(error)))
+            call.finish(StatusReply(error.code, details_of(error)))
         finally:
             self._running.discard(call)
 

@@ -93,7 +93,7 @@ class _Context(Context, api.ServicerContext[Any, Any]):
         return self._call.is_over
 
     def cancelled(self) -> bool:
-        return self._call._is_abandoned or self._call.status is Status.CANCELLED
+        return self._call.is_abandoned or self._call.status is Status.CANCELLED
 
     async def _run(self, behavior: Any, data: bytes | None) -> None:
         request, reply = _Requests(self) if data is None else self._deserialize(data), None

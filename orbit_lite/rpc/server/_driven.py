@@ -28,6 +28,18 @@ class DrivenServerCall(ServerCall[bytes, bytes]):
 
     __slots__ = ()
 
+    # The handler also takes the steps that are otherwise the server's.
+    take_request = ServerCall[bytes, bytes]._take_request
+    hold = ServerCall[bytes, bytes]._hold
+    flush_reply = ServerCall[bytes, bytes]._flush_reply
+    finish = ServerCall[bytes, bytes]._finish
+    finish_at_once = ServerCall[bytes, bytes]._finish_at_once
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the peer has cancelled the call or lost its connection."""
+        return self._is_abandoned
+
     @property
     def request_head(self) -> RequestHead:
         """The parsed headers of the request."""
