@@ -102,7 +102,6 @@ class ActorCall:
         "commit",
         "crowded_until",
         "deadline",
-        "effect",
         "ending",
         "has_counted",
         "has_met_outage",
@@ -115,6 +114,7 @@ class ActorCall:
         "jobs",
         "late_at",
         "loop",
+        "mark",
         "method",
         "nested",
         "owner",
@@ -173,8 +173,8 @@ class ActorCall:
         self.answer: str | None = None
         #: Whether a transaction of the method has committed.
         self.has_counted = False
-        #: What it has changed. That is known only if it comes from a scheduled call.
-        self.effect = ANY
+        #: The mark of its `Effect`. That is known only if it comes from a scheduled call.
+        self.mark: str = ANY
         #: If set, is called when the method has returned. It may raise, which undoes the method's changes.
         self.before_commit: Callable[[OwnChange], None] | None = None
         #: Whether a request of the method has met an outage of the database; see `calls.outages`.

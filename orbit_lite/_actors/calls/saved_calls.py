@@ -6,7 +6,7 @@ Entries are only added or replaced, since the methods that an attempt reaches sa
 |---|---|
 | the method's place, the call's digest, and a count of equal calls | `UNDOS POSITION ACTOR RESULT` |
 | such a name, `+` and an offset | the rest of a long value |
-| the place, ` read ` and a call's digest | `POSITION TIMES ANSWER` of a call that has changed nothing |
+| the place, ` read ` and a call's digest | `POSITION TIMES ANSWER` of a call that has changed nothing, or of a query |
 | `undos` | how often attempts have undone calls |
 | `undone ` and an actor's digest, `wide` or `all` | the calls of that kind that were saved with fewer undos are void |
 | the place and ` stop` | why the method must not run again |
@@ -18,11 +18,11 @@ A call is *wide* if it may have changed other actors than its callee.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from orbit_lite._actors.effects import Effect, effect_of
+from orbit_lite._actors.effects import REACH_SIZE, Effect, effect_of, listed_actors
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._actor_text import actor_to_text
 
@@ -52,6 +52,16 @@ class SavedCall(NamedTuple):
     def is_wide(self) -> bool:
         """Whether it may have changed other actors than its callee."""
         return effect_of(self.result) not in (Effect.OWN, Effect.OWN_UNDO, Effect.SHARED_UNDO)
+
+    @property
+    def has_known_reach(self) -> bool:
+        """Whether `reach` is complete."""
+        return not self.is_wide or bool(listed_actors(self.result))
+
+    @property
+    def reach(self) -> set[str]:
+        """The shortened digests of the actors that it is known to have changed, or else that of its callee."""
+        return listed_actors(self.result) or {self.actor[:REACH_SIZE]}
 
 
 def digest(what: str | AddressableReference) -> str:
@@ -87,12 +97,16 @@ class SavedCalls:
                 return saved
         return None
 
-    def left_out(self) -> list[SavedCall]:
-        """Return the method's earlier calls that this attempt has not taken, and that still count."""
-        return [saved for _, _, saved in self._untaken()]
+    def left_out(self) -> list[tuple[str, SavedCall]]:
+        """Return the digest and value of the earlier calls that this attempt has not taken, and that still count."""
+        return [(call, saved) for _, call, saved in self._untaken()]
 
-    def note_read(self, call: str, position: int, answer: str) -> None:
-        """Record the answer to a call that has changed nothing.
+    def drop(self, calls: Container[str]) -> None:
+        """Let the earlier calls with these digests no longer count."""
+        self._dropped.update(name for name, call, _ in self._names() if call in calls)
+
+    def note_read(self, call: str, position: int, answer: str) -> bool:
+        """Record the answer to a call that has changed nothing, and return whether a failed attempt has got another.
 
         If it is new, a loop over the work that is left begins at another item. Equal calls of two items look the same.
         So if the failed attempt has repeated this read or a later change, its later calls no longer count.
@@ -100,15 +114,17 @@ class SavedCalls:
         if call in self._reads:
             first, times, answer = self._reads[call]
             self._reads[call] = first, times + 1, answer
-            return
+            return False
         if len(self._reads) == _READS:
-            return
+            return False
         self._reads[call] = position, 1, (answer := digest(answer))
         earlier = self._entries.get(f"{self._place} read {call}", "").split()
-        if earlier and earlier[2] != answer:
-            later = {name: key for name, key, saved in self._untaken() if saved.position > int(earlier[0])}
-            if int(earlier[1]) > 1 or len(set(later.values())) < len(later):
-                self._dropped |= later.keys()
+        if not earlier or earlier[2] == answer:
+            return False
+        later = {name: key for name, key, saved in self._untaken() if saved.position > int(earlier[0])}
+        if int(earlier[1]) > 1 or len(set(later.values())) < len(later):
+            self._dropped |= later.keys()
+        return True
 
     def note_undos(self, entries: Mapping[str, str]) -> None:
         """Learn from newer entries how many undos there are, so that the next one holds for their calls, too."""
@@ -137,12 +153,17 @@ class SavedCalls:
 
     def _untaken(self) -> Iterator[tuple[str, str, SavedCall]]:
         """Yield the name, the digest and the value of each earlier call that this attempt has not passed."""
+        for name, call, count in self._names():
+            if count >= self._passed[call] and (saved := self._read(name)):
+                yield name, call, saved
+
+    def _names(self) -> Iterator[tuple[str, str, int]]:
+        """Yield the name, the digest and the count of equal calls for each entry of one of the method's calls."""
         size = len(self._place)
         for name in self._entries:
             call, count = name[size : 2 * size], name[2 * size :]
-            is_call = name.startswith(self._place) and call.isalnum() and count.isdigit()
-            if is_call and int(count) >= self._passed[call] and (saved := self._read(name)):
-                yield name, call, saved
+            if name.startswith(self._place) and call.isalnum() and count.isdigit():
+                yield name, call, int(count)
 
     def _read(self, name: str) -> SavedCall | None:
         value = self._entries[name]

@@ -9,7 +9,7 @@ another call.
 
 A saved result must not stand for a change that is gone, such as a debit after its refund. So calls are made again if
 the attempt has put their actor's state back, or if its cleanup code has changed that actor. Any other later change of
-the actor shows only when a successful retry leaves it out. That retry fails, since it may have been a refund.
+the actor shows only when a successful retry leaves it out; see `retry_path`.
 """
 
 from __future__ import annotations
@@ -28,11 +28,13 @@ from weakref import WeakKeyDictionary
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.calls.retry_path import RetryPath, Try, unnamed_repeats
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.calls.saved_calls import ALL, WIDE, SavedCall, SavedCalls, digest
-from orbit_lite._actors.effects import Effect, OwnChange
+from orbit_lite._actors.effects import REACH_SIZE, Effect, OwnChange, effect_of, listed_actors, wide_mark
 from orbit_lite._actors.idempotency import call_digest
 from orbit_lite._actors.mailbox import MailboxState
+from orbit_lite._actors.queries.query import Found, Search
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError, quote
@@ -86,6 +88,7 @@ class ScheduledWork:
         self._unsaved: dict[tuple[int, int], list[_MadeCalls]] = {}
         #: For each actor, the changes by the last scheduled call that has changed it.
         self._changes = WeakKeyDictionary[Cell, _Changes]()
+        self._running: dict[ActorCall | None, _MadeCalls] = {}
 
     async def run(self, cell: Cell, call: ActorCall, serve: Callable[[], Awaitable[Any]], *, gives_text: bool) -> Any:
         """Return the result of `serve()`, which runs a call that is a scheduled call or comes from one."""
@@ -99,7 +102,8 @@ class ScheduledWork:
         made = _MadeCalls(records, delivery, place, is_retry=is_retry, unsaved=self._unsaved)
         if is_retry:
             await _check_earlier_attempts(made, cell, call)
-        call.effect = Effect.ANY
+        self._running[call] = made
+        call.mark = Effect.ANY
         call.intercept = made.make
         call.before_commit = partial(self._before_commit, cell, call, made, path.rpartition(".")[0])
         try:
@@ -116,28 +120,36 @@ class ScheduledWork:
             raise
         finally:
             call.intercept = call.before_commit = None
+            del self._running[call]
+        if saves_nothing:
+            call.mark = Effect.NONE
         if made.has_changed_others or call.has_counted:
-            call.effect = Effect.ANY_UNDO if made.has_undone_for_others else Effect.ANY
-        elif saves_nothing:
-            call.effect = Effect.NONE
-        return result + call.effect if gives_text and path else result
+            call.mark = wide_mark(made.reach(call), has_undone=made.has_undone_for_others)
+        return result + call.mark if gives_text and path else result
+
+    async def note_query(self, caller: ActorCall | None, search: Search, found: Found) -> None:
+        """Count the first page of a query as a read of the method that has asked for it."""
+        if (made := self._running.get(caller)) is not None and not search.after:
+            fields = [(one.field, one.comparison) for one in search.conditions]  # their values may be fresh times
+            actors = [actor_to_text(match.actor) for match in found.matches]
+            await made.note_query(digest(f"{search.actor_type} {fields}"), f"{found.count} {actors}")
 
     def _before_commit(self, cell: Cell, call: ActorCall, made: _MadeCalls, caller: str, change: OwnChange) -> None:
         """Record what a durable actor's method has changed in its actor. Raises InvocationFailed to undo that."""
         made.check_left_out(call)
         if change.before == change.after and not change.has_written:
-            call.effect = Effect.NONE
+            call.mark = Effect.NONE
             return
-        call.effect = Effect.OWN
+        call.mark = Effect.OWN
         changes = self._changes.get(cell)
         if changes is None or changes.delivery != made.delivery:
             changes = self._changes[cell] = _Changes(made.delivery, hash(change.before), set())
         changes.callers.add(caller)
         if change.before != change.after and changes.before == hash(change.after):
             del self._changes[cell]
-            call.effect = Effect.OWN_UNDO if len(changes.callers) == 1 else Effect.SHARED_UNDO
+            call.mark = Effect.OWN_UNDO if len(changes.callers) == 1 else Effect.SHARED_UNDO
         if change.has_scheduled:
-            call.effect = Effect.ANY
+            call.mark = wide_mark([digest(call.reference)[:REACH_SIZE]], has_undone=False)
 
     def _save_soon(self, delivery: tuple[int, int], made: _MadeCalls) -> asyncio.Task[None]:
         def forget(_: object) -> None:
@@ -174,6 +186,13 @@ class _Sent:
     is_cleanup: bool = False
     result: str = ""
 
+    @property
+    def effect(self) -> Effect:
+        return effect_of(self.call.mark)
+
+    def saved(self, result: str) -> SavedCall:
+        return SavedCall(self.position, digest(self.call.reference), result)
+
 
 class _MadeCalls:
     """The calls that one method makes in one attempt at a scheduled call.
@@ -204,12 +223,13 @@ class _MadeCalls:
         self._earlier = SavedCalls({}, place)
         self._is_loaded = self._are_too_many = False
         self._count = 0
-        #: By actor, the first earlier call whose result the method has got in place of a call.
-        self._skipped: dict[AddressableReference, SavedCall] = {}
-        #: Whether a call has changed nothing, and whether a skipped call was wide or has followed such a read.
-        self._has_read = self._is_in_doubt = False
-        #: The actors among those that the method has really called afterwards.
-        self._seen: set[AddressableReference] = set()
+        self._path = RetryPath()
+        #: By position, the calls that were no reads, and those among them that have changed an actor or were skipped.
+        self._tries: dict[int, Try] = {}
+        self._succeeded: set[int] = set()
+        #: How often the loop has turned while no call was under way, and the callback that counts the next time.
+        self._pauses = self._under_way = 0
+        self._next_pause: asyncio.Handle | None = None
         #: The actors of the jobs that the method has launched, and those whose jobs it has seen fail.
         self._jobs: set[AddressableReference] = set()
         self._failed_jobs: set[AddressableReference] = set()
@@ -225,17 +245,27 @@ class _MadeCalls:
     @property
     def has_changed_others(self) -> bool:
         """Whether a call of the method may have changed an actor, in this attempt or in an earlier one."""
-        return bool(self._sent or self._skipped)
+        return bool(self._sent or self._path.skipped)
 
     @property
     def has_undone_for_others(self) -> bool:
         """Whether a call has put back a state that other methods had changed."""
-        return any(sent.call.effect in (Effect.SHARED_UNDO, Effect.ANY_UNDO) for sent in self._sent)
+        return any(sent.effect in (Effect.SHARED_UNDO, Effect.ANY_UNDO) for sent in self._sent)
 
     @property
     def has_news(self) -> bool:
         """Whether the row must change if this attempt fails."""
-        return bool(self._sent or self._failed_jobs or self._stop)
+        return bool(self._sent or self._failed_jobs or self._stop or self._repeats())
+
+    def reach(self, call: ActorCall) -> set[str] | None:
+        """Return the shortened digests of the actors that a method which has returned has changed; None if unknown."""
+        calls = [*self._path.skipped, *(sent.saved(sent.result) for sent in self._sent)]
+        if call.has_counted or not all(saved.has_known_reach for saved in calls):
+            return None
+        own = set() if call.mark == Effect.NONE else {digest(call.reference)[:REACH_SIZE]}
+        put_back = [sent.saved(sent.result).reach for sent in self._sent if sent.effect is Effect.OWN_UNDO]
+        actors = own.union(*(saved.reach for saved in calls))
+        return actors.difference(*put_back) or actors
 
     def note_failure(self, call: ActorCall, error: BaseException) -> None:
         """Mark the calls that the method has made while it handled `error`, or an exception that has led to that."""
@@ -255,27 +285,15 @@ class _MadeCalls:
             raise InvocationFailed.of(call.method, call.reference.addressable_type, reason)
 
     def check_left_out(self, call: ActorCall) -> None:
-        """Raise InvocationFailed if a method that has returned may rely on a change that an earlier attempt has undone.
-
-        A method that has really called that actor since has seen its present state. With a wide call, nobody knows
-        whether both calls have changed one actor. After a read, such as of the work that is left, an equal call may be
-        for another item. Healthy retries leave out such calls, too, so that is only logged.
-        """
-        if not self._skipped:
+        """Raise InvocationFailed if a method that has returned has relied on a saved result that may not hold."""
+        if not self._path.skipped:
             return
-        first = min(saved.position for saved in self._skipped.values())
-        later = [saved for saved in self._earlier.left_out() if saved.position > first]
-        last = {saved.actor: saved.position for saved in sorted(later)}
-        for actor, skipped in self._skipped.items():
-            if last.get(skipped.actor, 0) > skipped.position and actor not in self._seen:
-                self._stop = (
-                    f"a failed attempt has changed {quote(str(actor))} again, and may have undone a call that its "
-                    "retry has skipped: check that actor, cancel this call, and schedule it again if need be. "
-                    "Undo a call only in an `except` or `finally` block"
-                )
-                call.refused = InvocationFailed.of(call.method, call.reference.addressable_type, self._stop)
-                raise call.refused
-        if later and (self._is_in_doubt or any(saved.is_wide for saved in later)):
+        left_out = self._earlier.left_out()
+        if objection := self._path.objection(left_out):
+            self._stop = objection
+            call.refused = InvocationFailed.of(call.method, call.reference.addressable_type, objection)
+            raise call.refused
+        if self._path.is_in_doubt(left_out):
             _log.warning(
                 "the retry of %s.%s has skipped a call, and left out a later call of a failed attempt. Check its "
                 "effects: that call may have undone the skipped one, or the skipped one was for another item",
@@ -283,8 +301,32 @@ class _MadeCalls:
                 call.method,
             )
 
+    async def note_query(self, key: str, answer: str) -> None:
+        """Record the answer to a query."""
+        await self._load()
+        self._note_read(key, self._count, "", answer)
+
+    def _note_read(self, key: str, position: int, actor: str, answer: str) -> None:
+        self._path.has_read = True
+        if self._earlier.note_read(key, position, answer):
+            self._path.note_news(actor)
+
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         """Return the result that an earlier attempt has got for this call, or else make the call by `send`."""
+        if self._next_pause is not None:
+            self._next_pause.cancel()
+        self._under_way += 1
+        try:
+            return await self._make(call, send)
+        finally:
+            self._under_way -= 1
+            if not self._under_way:
+                self._next_pause = asyncio.get_running_loop().call_soon(self._count_pause)
+
+    def _count_pause(self) -> None:
+        self._pauses += 1
+
+    async def _make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         if call.method.endswith(("$status", "$wait")):
             view = await send()
             if call.reference in self._jobs and _field(view, "status") == "failed":
@@ -299,16 +341,16 @@ class _MadeCalls:
         key = digest(f"{callee} {_digest_of(call, has_random_id=has_random_key)}")
         saved = (await self._load()).take(key)
         self._count += 1
+        self._tries[self._count] = Try(key, self._count, self._pauses)
         if saved and has_random_key:
             actor = AddressableReference.of(callee, _field(parse_result(saved.result), "id"))
         if is_job:
             self._jobs.add(actor)
         if saved:
-            self._skipped.setdefault(actor, saved)
-            self._is_in_doubt |= saved.is_wide or self._has_read
+            self._path.note_skip(key, saved, actor)
+            self._succeeded.add(self._count)
             return parse_result(saved.result)
-        if actor in self._skipped:
-            self._seen.add(actor)
+        self._path.note_contact([digest(actor)])
         if self._are_too_many:
             raise InvocationFailed.because(
                 "an earlier attempt has made too many calls to save, so a retry might repeat them: schedule it again"
@@ -322,12 +364,14 @@ class _MadeCalls:
                 del self._sent[sent]
             raise
         else:
-            if call.effect is Effect.NONE:
-                self._has_read = True
-                self._earlier.note_read(key, sent.position, render_json(value, "the result"))
-                del self._sent[sent]
+            if sent.effect is Effect.NONE:
+                self._note_read(key, sent.position, digest(actor), render_json(value, "the result"))
+                del self._sent[sent], self._tries[sent.position]
             else:
-                sent.result = render_json(value, "the result") + call.effect
+                sent.result = render_json(value, "the result") + call.mark
+                self._succeeded.add(sent.position)
+                self._path.note_change(key)
+                self._path.note_contact(listed_actors(call.mark))
             return value
         finally:
             sent.ended.set_result(None)
@@ -362,17 +406,29 @@ class _MadeCalls:
             result = sent.result or await records.answer(call.reference, call.id)
             if not result or failure_in(result) is not None:
                 continue
-            saved = SavedCall(sent.position, digest(call.reference), result)
+            saved = sent.saved(result)
             calls.append((sent.key, saved))
-            is_put_back = call.effect in _PUT_BACK and last[call.reference].call.effect in _PUT_BACK
-            if sent.is_cleanup or is_put_back or call.effect is Effect.ANY_UNDO:
+            is_put_back = sent.effect in _PUT_BACK and last[call.reference].effect in _PUT_BACK
+            if sent.is_cleanup or is_put_back or sent.effect is Effect.ANY_UNDO:
                 undone.add(ALL if saved.is_wide else saved.actor)
-                if call.effect is not Effect.OWN_UNDO:  # it may have undone what a wide call has changed there
+                if sent.effect is not Effect.OWN_UNDO:  # it may have undone what a wide call has changed there
                     undone.add(WIDE)
         if undone:  # the methods that this one has called may have saved undos since it began
             _, entries = await records.made_calls(*self.delivery, is_retry=True)
             self._earlier.note_undos(entries)
-        return self._earlier.news(calls, sorted(undone), self._stop)
+        repeats = self._repeats()
+        self._earlier.drop(repeats)
+        if actors := {str(sent.call.reference) for sent in self._sent if sent.key in repeats}:
+            _log.warning(
+                "the retry of scheduled call %d will repeat equal calls of %s, since nothing tells them apart. "
+                "If they must not be repeated, pass each an id of its own",
+                self.delivery[0],
+                quote(", ".join(sorted(actors))),
+            )
+        return self._earlier.news([call for call in calls if call[0] not in repeats], sorted(undone), self._stop)
+
+    def _repeats(self) -> set[str]:
+        return unnamed_repeats(self._tries.values(), self._succeeded)
 
     async def _load(self) -> SavedCalls:
         async with self._loading:
