@@ -397,6 +397,44 @@ def test_a_pools_class_reads_compares_and_shows_as_betterprotos_own_methods_do(p
 
 
 @given(st.data())
+def test_a_pools_class_stores_an_assignment_as_betterprotos_own_method_does(pool, google, data):
+    name = data.draw(st.sampled_from(["Scalars", "Optionals", "Choice", "Tree", "Maps"]))
+    cls = pool.message(f"orbit.test.features.{name}")
+    source = decode(cls, data.draw(google.filled(name)).SerializeToString())
+    ours, theirs = cls(), cls()
+    for item in data.draw(st.lists(st.sampled_from(dataclasses.fields(cls)), max_size=6)):
+        setattr(ours, item.name, vars(source)[item.name])
+        betterproto.Message.__setattr__(theirs, item.name, vars(source)[item.name])
+        assert vars(ours) == vars(theirs)
+
+
+def test_a_pools_value_is_assigned_to_and_compared_as_by_betterprotos_own_methods(pool):
+    cls: Any = pool.message("google.protobuf.Value")
+    members = [
+        ("number_value", 0.0),
+        ("number_value", float("nan")),
+        ("string_value", "a"),
+        ("list_value", pb.ListValue(values=[cls(bool_value=True)])),
+        ("struct_value", pb.Struct(fields={"a": cls(null_value=pb.NullValue(0))})),
+        ("_serialized_on_wire", False),
+    ]
+    ours, theirs = cls(), cls()
+    for name, value in members:
+        before = decode(cls, encode(ours))
+        setattr(ours, name, value)
+        betterproto.Message.__setattr__(theirs, name, value)
+        assert vars(ours) == vars(theirs)
+        for other in before, decode(cls, encode(ours)), cls(), pb.Struct():
+            assert ours.__eq__(other) is betterproto.Message.__eq__(ours, other)
+
+
+def test_an_assigned_message_without_fields_counts_as_sent():
+    message: Any = class_of(field("nothing", 1, T.TYPE_MESSAGE, type_name=".google.protobuf.Empty"))()
+    message.nothing = pb.Empty()
+    assert encode(message) == b"\x0a\x00"
+
+
+@given(st.data())
 def test_a_pools_constructor_stores_by_keyword_what_it_stores_by_position(pool, google, data):
     name = data.draw(st.sampled_from(["Scalars", "Optionals", "Choice", "Tree", "Maps"]))
     cls = pool.message(f"orbit.test.features.{name}")

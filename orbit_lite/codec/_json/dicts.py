@@ -34,6 +34,9 @@ _PLAIN = (pb.Struct, pb.Value, pb.ListValue)
 #: For fields and values of these classes, `from_dict` has the rules of canonical JSON.
 _STRICT = (str, int)
 
+#: Values of these classes are iterable, but do not stand for a list.
+_NO_LISTS = (str, bytes, Mapping)
+
 #: Finds the seventh to ninth digit of a time's fraction.
 _BELOW_MICROSECOND = re.compile(r":\d\d[.,]\d{6}(\d{1,3})", re.ASCII)
 
@@ -228,7 +231,7 @@ def _as_json(value: Any, depth: int) -> Any:
         return write_plain(value)
     if isinstance(value, Mapping):
         return {key: _as_json(item, depth - 1) for key, item in value.items()}
-    if isinstance(value, list | tuple) or (is_numpy(value, "ndarray") and value.ndim):
+    if isinstance(value, (list, tuple)) or (is_numpy(value, "ndarray") and value.ndim):
         return [_as_json(item, depth - 1) for item in list_to_keep(value)]
     return _python_scalar(value)
 
@@ -284,7 +287,7 @@ class DictReader:
 
     def _read_several(self, column: Column, value: Any, before: Any) -> Any:
         if column.field.key is None:
-            if isinstance(value, str | bytes | Mapping) or not hasattr(value, "__iter__"):
+            if type(value) is not list and (isinstance(value, _NO_LISTS) or not hasattr(value, "__iter__")):
                 raise leaves.unexpected("a list", value)
             items = [self._read_single(column, item) for item in list_to_keep(value)]
             return items if before is None else [*list_to_send(before), *items]
@@ -304,7 +307,7 @@ class DictReader:
                 return self.merge(plan_of(cls).new()[0] if before is None else converted(before, cls), value)
         elif not self._python and column.read and column.usual in _STRICT and type(value) in _STRICT:
             return column.read(value)
-        elif self._python or isinstance(value, datetime | timedelta):
+        elif self._python or isinstance(value, (datetime, timedelta)):
             return value
         elif isinstance(value, bytes):  # betterproto leaves bytes as they are in maps and wrappers
             return value if field.wrapped or field.key else leaves.read_scalar(field.kind, value.decode())

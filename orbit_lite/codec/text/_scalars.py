@@ -24,9 +24,10 @@ _UNSIGNED = ("uint32", "uint64", "fixed32", "fixed64")
 _FLOAT_OVERFLOW = 2.0**128 - 2.0**103
 
 _NAMED_ESCAPES = {ord(character): f"\\{name}" for character, name in zip("\n\r\t\"'\\", "nrt\"'\\", strict=True)}
-_ASCII_ESCAPES = {code: f"\\{code:03o}" for code in (*range(32), 127)} | _NAMED_ESCAPES
+#: The text of each byte. It lists plain characters too, because `translate` is slow for those that it does not find.
+_OF_BYTES = [_NAMED_ESCAPES.get(byte, chr(byte) if 32 <= byte < 127 else f"\\{byte:03o}") for byte in range(256)]
 #: `surrogateescape` has turned each byte that is no text into the character U+DC00 plus that byte.
-_ESCAPES = _ASCII_ESCAPES | {0xDC00 + byte: f"\\{byte:03o}" for byte in range(128, 256)}
+_OF_CHARACTERS = {byte if byte < 128 else 0xDC00 + byte: text for byte, text in enumerate(_OF_BYTES)}
 
 
 def show_scalar(field: FieldPlan, value: Any) -> str:
@@ -44,9 +45,11 @@ def show_scalar(field: FieldPlan, value: Any) -> str:
 
 def show_string(value: str | bytes) -> str:
     """Return text or bytes in quotation marks, on one line."""
-    text = value if isinstance(value, str) else value.decode("ascii", "surrogateescape")
+    if not isinstance(value, str) and not value.isascii():
+        return f'"{"".join([_OF_BYTES[byte] for byte in value])}"'
+    text = value if isinstance(value, str) else value.decode("ascii")
     if not text.isprintable() or '"' in text or "'" in text or "\\" in text:
-        text = text.translate(_ESCAPES)
+        text = text.translate(_OF_CHARACTERS)
     return f'"{text}"'
 
 

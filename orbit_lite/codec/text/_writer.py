@@ -44,10 +44,10 @@ class Writer:
         return "".join(self._lines)
 
     def _line(self, text: str) -> None:
-        self._lines.append(f"{self._indent}{text}\n")
+        self._lines.append(self._indent + text + "\n")
 
     def _open(self, name: str) -> None:
-        self._line(f"{name} {{")
+        self._line(name + " {")
         self._path.append(name)
         self._indent += "  "
 
@@ -60,7 +60,7 @@ class Writer:
         if depth <= 0:
             raise ValueError(f"nested deeper than {MAX_DEPTH} messages")
         cls = type(message)
-        state = raw_state(message)
+        state = raw_state(message).copy()  # PyPy reads a plain dict faster than an instance's
         unknown = state.get("_unknown_fields", b"")
         content = self._unpack(message) if origin_of(cls) is pb.Any else None
         if content is not None:
@@ -113,7 +113,7 @@ class Writer:
                     self._single(part.name, part, item, depth)
             self._close()
         else:
-            self._line(f"{name}: {show_scalar(field, value)}")
+            self._line(name + ": " + show_scalar(field, value))
 
     def _unknown(self, fields: list[tuple[int, bytes, bytes]], depth: int) -> None:
         """Write fields by their numbers, as `protoc --decode_raw` does: bytes that are a valid message get braces."""
