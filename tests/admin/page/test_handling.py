@@ -28,6 +28,7 @@ class Outside:
     def __init__(self):
         self.bookings = 0
         self.is_open = asyncio.Event()
+        self.is_audited = asyncio.Event()
 
 
 OUTSIDE = [Outside()]
@@ -54,6 +55,7 @@ class Till:
         return self.state.cents
 
     async def audit(self) -> str:
+        OUTSIDE[0].is_audited.set()
         await OUTSIDE[0].is_open.wait()
         return "in order"
 
@@ -267,6 +269,70 @@ async def test_a_revoked_token_closes_all_that_it_has_opened(visitor, node, toke
     tokens["new"] = operator
     await sign_in(visitor, "new")
     await visitor.sees("#run-traceback", "ConnectionError")
+
+
+def delay(monkeypatch, node, name, token):
+    """Hold up one token's requests. Return two events: the node has been asked, and it may answer."""
+    answer, is_asked, may_answer = getattr(node._visibility, name), asyncio.Event(), asyncio.Event()
+
+    async def answer_late(given, request):
+        if given == token:
+            is_asked.set()
+            await may_answer.wait()
+        return await answer(given, request)
+
+    monkeypatch.setattr(node._visibility, name, answer_late)
+    return is_asked, may_answer
+
+
+async def receive_a_new_state(visitor, node):
+    await node.actor(Till, "other").deposit(1)
+    await visitor.wait("methods.textContent.includes('deposit')")
+
+
+async def test_a_state_for_the_revoked_token_does_not_end_the_next_sign_in(visitor, node, tokens, monkeypatch):
+    await open_failed_run(visitor, node)
+    await visitor.sees("#run-traceback", "ConnectionError")
+    is_asked, may_answer = delay(monkeypatch, node, "act", "new")
+    tokens["new"] = tokens.pop("operator")
+    await visitor.sees("#outcome.refused", "Sign in again")
+    await sign_in(visitor, "new")
+    await is_asked.wait()
+    await receive_a_new_state(visitor, node)
+    may_answer.set()
+    await visitor.sees("#run-traceback", "ConnectionError")
+    assert not await visitor.run("token.checkVisibility()")
+
+
+async def test_a_late_refusal_of_the_revoked_token_does_not_ask_for_another_sign_in(visitor, node, tokens, monkeypatch):
+    await open_failed_run(visitor, node)
+    await visitor.sees("#run-traceback", "ConnectionError")
+    is_asked, may_answer = delay(monkeypatch, node, "show_runs", "operator")
+    await is_asked.wait()
+    tokens["new"] = tokens.pop("operator")
+    await visitor.sees("#outcome.refused", "Sign in again")
+    await sign_in(visitor, "new")
+    await visitor.sees("#run-traceback", "ConnectionError")
+    may_answer.set()
+    await receive_a_new_state(visitor, node)
+    assert not await visitor.run("token.checkVisibility()")
+
+
+async def test_the_next_sign_in_does_not_wait_for_a_call_of_the_revoked_token(visitor, node, tokens, outside):
+    await node.actor(Till, "a").deposit(1)
+    await sign_in(visitor)
+    await find_actors(visitor)
+    await prepare_call(visitor, "a", "audit")
+    await visitor.click("#call button")
+    await outside.is_audited.wait()
+    tokens["new"] = tokens.pop("operator")
+    await visitor.sees("#outcome.refused", "Sign in again")
+    await sign_in(visitor, "new")
+    await visitor.sees("#outcome", "Signed in")
+    shown = await visitor.shown("#result")
+    outside.is_open.set()
+    assert shown == ["You were signed out before the node answered. The method may have run."]
+    assert not await visitor.run("call.querySelector('button').disabled")
 
 
 async def test_a_search_forgives_blanks_unless_they_belong_to_the_name(visitor, node):

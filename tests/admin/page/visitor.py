@@ -33,7 +33,8 @@ class Visitor:
             await asyncio.sleep(0.05)
 
     async def sees(self, selector, text):
-        await self.wait(f"document.querySelector({selector!r})?.innerText.includes({json.dumps(text)})")
+        found = f"document.querySelector({selector!r})"  # a hidden element has an innerText, too
+        await self.wait(f"{found}?.checkVisibility() && {found}.innerText.includes({json.dumps(text)})")
 
     async def texts(self, selector):
         return await self.run(f"[...document.querySelectorAll({selector!r})].map(match => match.textContent)")

@@ -3,18 +3,24 @@
 /* Milliseconds after which the page gives up a request. The node gives a method half as long. */
 const REQUEST_TIMEOUT = 60000;
 
-let token = "";
+let token = "";  // one that the node has accepted; only `useToken` changes it
+let requests = new AbortController();  // ends what was asked with this token
 
-const send = (url, body) => fetch(url, { method: "POST", headers: { authorization: `Bearer ${token}` }, body, signal: AbortSignal.timeout(REQUEST_TIMEOUT) });
-const post = (path, request) => send(`${path}?${new URLSearchParams(request)}`);
+function send(url, body, bearer = token) {
+  const signal = AbortSignal.any([requests.signal, AbortSignal.timeout(REQUEST_TIMEOUT)]);
+  return fetch(url, { method: "POST", headers: { authorization: `Bearer ${bearer}` }, body, signal });
+}
+
+const post = (path, request, bearer) => send(`${path}?${new URLSearchParams(request)}`, null, bearer);
+const whyUnanswered = error => error.name === "AbortError" ? "You were signed out before the node answered." : "The node did not answer.";
 
 /* Sends an action, and returns whether it succeeded, and the answer. */
-async function perform(request) {
+async function perform(request, bearer) {
   try {
-    const answer = await post("/actions", request);
+    const answer = await post("/actions", request, bearer);
     return [answer.ok, await answer.text()];
-  } catch {
-    return [false, `The node did not answer.${request.do === "sign-in" ? "" : " The action may have run."}`];
+  } catch (error) {
+    return [false, `${whyUnanswered(error)}${request.do === "sign-in" ? "" : " The action may have run."}`];
   }
 }
 
@@ -24,10 +30,10 @@ function showOutcome(isDone, text) {
 }
 
 /* Sends an action, shows the answer, and returns whether it succeeded. Its button rests meanwhile. */
-async function act(request, button) {
+async function act(request, button, bearer) {
   showOutcome(true, "…");
   button.disabled = true;
-  const [isDone, text] = await perform(request);
+  const [isDone, text] = await perform(request, bearer);
   button.disabled = false;
   showOutcome(isDone, text);
   return isDone;
@@ -40,13 +46,22 @@ function offerSignIn() {
   $("sign-in").hidden = !isSecureContext;
 }
 
-/* Forgets a token that the node no longer accepts, and closes what it has opened. */
-function signOut() {
-  token = "";
-  $("actions").hidden = true;
-  endBrowsing();
+/* Goes on with another token, or with none. Closes what the earlier one has opened, and takes no further answer for it. */
+function useToken(accepted) {
+  requests.abort();
+  requests = new AbortController();
+  token = accepted;
+  $("actions").hidden = !token;
+  if (token) beginBrowsing();
+  else endBrowsing();
   forgetRuns();
+  connect();
   route();
+}
+
+/* Forgets a token that the node no longer accepts. */
+function signOut() {
+  useToken("");
   offerSignIn();
   showOutcome(false, "The node no longer accepts your token. Sign in again.");
 }
@@ -72,14 +87,8 @@ $("sign-in").addEventListener("submit", async event => {
     const code = foreign.codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
     return showOutcome(false, `The token contains ${foreign} (U+${code}), but a token has only ASCII characters. Paste it again, without quotes.`);
   }
-  token = typed;
-  $("sign-in").hidden = await act({ do: "sign-in" }, $("sign-in").querySelector("button"));
-  $("actions").hidden = !$("sign-in").hidden;
-  if (!$("sign-in").hidden) {
-    token = "";
-    return;
-  }
-  connect();
-  beginBrowsing();
-  route();
+  if (token) signOut();  // the node has refused a request, and so the form is back
+  if (!await act({ do: "sign-in" }, $("sign-in").querySelector("button"), typed)) return;
+  $("sign-in").hidden = true;
+  useToken(typed);
 });

@@ -4,7 +4,7 @@ let chosen = "";  // the address of the actor that is shown
 
 async function browse(request) {
   const answer = await send("/actors", new URLSearchParams(request))
-    .catch(() => { throw new Error(`The node did not answer.${request.do === "call" ? " The method may have run." : ""}`); });
+    .catch(error => { throw new Error(`${whyUnanswered(error)}${request.do === "call" ? " The method may have run." : ""}`); });
   if (!answer.ok) throw new Error(await answer.text());
   return answer.json();
 }

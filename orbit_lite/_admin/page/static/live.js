@@ -50,10 +50,9 @@ async function connect() {
   clearTimeout(nextAttempt);
   if (document.hidden) return;
   const { signal } = connection = new AbortController();
-  const isSignedIn = token !== "";
   for await (const state of statesOfCluster(signal)) {
     if (signal.aborted) return;
-    if (isSignedIn && token && state.is_redacted) signOut();
+    if (token && state.is_redacted) signOut();
     const outdatesPause = !isLive || state.is_redacted !== latestState.is_redacted;
     latestState = state;
     isLive = true;

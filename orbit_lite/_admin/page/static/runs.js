@@ -7,7 +7,7 @@ let listing = 0;  // numbers the listings, so that the answer to an earlier one 
 
 /* Returns the node's answer about runs. Its error has the `status` of a refusal. */
 async function ask(request) {
-  const answer = await post("/runs", request).catch(() => { throw new Error("The node did not answer."); });
+  const answer = await post("/runs", request).catch(error => { throw new Error(whyUnanswered(error)); });
   if (answer.status === 403) offerSignIn();
   if (!answer.ok) throw Object.assign(new Error(await answer.text()), { status: answer.status });
   return answer.json();
