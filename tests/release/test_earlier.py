@@ -88,7 +88,7 @@ async def check_accounts(caller):
         return caller.actor(Account, name)
 
     entries = [bank.Entry(DAY, Decimal("100.50")), bank.Entry(DAY, Decimal("-40.25"))]
-    assert await caller.transact(bank.transfer, caller, "alice", "bob", Decimal(1), id="rent") == "40.25"
+    assert await caller.transact(bank.transfer, caller, "alice", "bob", Decimal("40.25"), id="rent") == "40.25"
     assert await account("alice").show() == Book(Decimal("60.25"), entries)
     while await account("alice").promises():  # noqa: ASYNC110  # no event tells it
         await asyncio.sleep(0.02)
