@@ -285,6 +285,8 @@ class FrameReader:
                 stop_at += at - begin
                 continue
             if end > size:
+                if kind == DATA and self._is_unwanted(stream_id, flags, end - begin):
+                    return self._read_long_data(data, begin, end - begin, flags, stream_id)
                 break
             at = end
             if self._block is not None and kind != CONTINUATION:
@@ -354,13 +356,27 @@ class FrameReader:
             and self._block is None
         )
 
+    def _is_unwanted(self, stream_id: int, flags: int, size: int) -> bool:
+        """Return whether a DATA frame of `size` bytes is long, has no padding, and is for a stream that we have reset.
+
+        The reader drops such a frame in parts. To complete it first would take a copy of the whole next read.
+        """
+        h2 = self.connection
+        return (
+            _CHEAP <= size <= h2.receive_window
+            and h2.reset_ids.get(stream_id) is False
+            and stream_id not in h2.streams
+            and not flags & PADDED
+            and self._block is None
+        )
+
     def _read_long_data(self, data: bytes | memoryview, begin: int, length: int, flags: int, stream_id: int) -> int:
         """Read a long DATA frame, and any DATA frames of the same stream that directly follow it.
 
         Their contents are joined and delivered as one piece. Return the position in `data` after these frames.
 
-        The caller must have checked with `_is_plain` that the first frame is valid and has no padding. The last frame
-        may be incomplete.
+        The caller must have checked the first frame with `_is_plain` or `_is_unwanted`. The last frame may be
+        incomplete.
 
         Args:
             begin: where the first frame's content begins.

@@ -95,6 +95,22 @@ def test_the_rest_of_a_frame_is_dropped_if_we_have_reset_its_stream():
     assert connection.unreturned == 10_000
 
 
+@pytest.mark.parametrize("end", [False, True])
+@pytest.mark.parametrize("cut", [9, 10_009])
+def test_a_cut_frame_of_a_stream_that_we_have_reset_is_dropped_without_a_copy_of_the_next_read(cut, end):
+    server = uploading(1, 3)
+    connection = server.connection
+    connection.reset(connection.streams[1], ErrorCode.CANCEL)
+    long_frame = server.data(1, bytes(20_000), end=end)
+    window = connection.receive_window - 20_005
+    assert server.give(long_frame[:cut]) == []
+    assert not server.reader._pending
+    assert server.reader.next_timer() == 30.0
+    (other,) = server.give(long_frame[cut:], server.data(3, b"other"))
+    assert other.data == b"other"
+    assert (connection.receive_window, connection.unreturned) == (window, 20_000)
+
+
 @pytest.mark.parametrize("size", [0, 16_378, 16_379, 16_380, 40_000])
 @pytest.mark.parametrize("prefix", [b"", b"12345"])
 def test_a_prefix_is_sent_as_if_it_began_the_data(size, prefix):
