@@ -4,7 +4,8 @@ import asyncio
 from collections import Counter
 from random import Random
 
-from orbit_lite.rpc.server._calls.method_limit import MethodLimit
+from orbit_lite.rpc.server._calls.method_limit import QUICK, MethodLimit
+from orbit_lite.rpc.server._calls.wakes import Wakes
 
 
 class Scene:
@@ -14,6 +15,8 @@ class Scene:
         self.dice = Random(seed)
         self.limit = MethodLimit()
         self.ends = []
+        self._wakes = Wakes()
+        self._late_at = {}
         self._loop = asyncio.get_running_loop()
         self._start = self._loop.time()
 
@@ -33,14 +36,28 @@ class Scene:
             self.ends.append((started, "shed"))
             return "shed"
         crowd, outcome = limit.begin(), "expired"
+        task = asyncio.current_task()
+        self._late_at[task] = started + QUICK * timeout
+
+        def expire():
+            if self._wakes.has_had_turn(task):
+                limit.note_wasted_turn()
+            deadline.reschedule(0)
+
+        timer = self._loop.call_later(leaves_after or timeout, expire)
         try:
-            async with asyncio.timeout(leaves_after or timeout):
+            async with asyncio.timeout(None) as deadline:
                 await handler()
             outcome = "answered"
         except TimeoutError:
             pass
         finally:
+            timer.cancel()
+            del self._late_at[task]
             limit.end(crowd, started, timeout, self.now, outcome == "answered")
+            if (now := self.now) >= self._wakes.due_at:
+                late = [one for one, at in self._late_at.items() if at <= now] if limit.late else []
+                self._wakes.look(late, timeout if late else 0, now)
             self.ends.append((self.now, outcome))
         return outcome
 
@@ -152,6 +169,13 @@ async def a_slow_tenant(scene):
     )
 
 
+async def a_dependency_that_slows_down(scene):
+    def work():
+        return asyncio.sleep(min(scene.now / 4, 2.2) * scene.dice.uniform(0.8, 1.2))
+
+    await scene.arrive(30, 0, 16, lambda: scene.call(work, 2))
+
+
 async def a_hang_of_the_database(scene):
     database = Database(scene, 0.2)
     database.hang(4, 14)
@@ -196,24 +220,51 @@ def long_polls_that_grow(events):
     return play
 
 
-def workers_whose_jobs_become_rare(jobs):
-    """Return a scene in which 60 workers poll for jobs, and wait in line once only `jobs` come in a second."""
+class QueueThatWakesAll:
+    """Each job wakes all who wait. The first takes it, and the others wait again."""
+
+    def __init__(self):
+        self._jobs = []
+        self._changed = asyncio.Condition()
+
+    async def put(self, job):
+        async with self._changed:
+            self._jobs.append(job)
+            self._changed.notify_all()
+
+    async def get(self):
+        async with self._changed:
+            await self._changed.wait_for(lambda: self._jobs)
+            return self._jobs.pop()
+
+
+def workers_that_poll(name, seconds, *rates, workers=60, batch=1, kind=asyncio.Queue):
+    """Return a scene in which workers poll one queue for jobs that take about `seconds`.
+
+    Jobs come in batches. At first, they keep most workers busy. Then each of the `rates` a second holds for 4 s.
+    """
 
     async def play(scene):
-        queue = asyncio.Queue()
+        queue = kind()
+        calm = 4 + 2 * seconds
 
         async def worker():
-            while scene.now < 20:
+            while scene.now < calm + 4 * len(rates):
                 outcome = await scene.call(queue.get, 2)
-                await asyncio.sleep(scene.dice.uniform(0.1, 0.3) if outcome == "answered" else 0.01)
+                await asyncio.sleep(seconds * scene.dice.uniform(0.5, 1.5) if outcome == "answered" else 0.05)
+
+        async def add_batch():
+            for _ in range(batch):
+                await queue.put("job")
 
         async def add_jobs():
-            await scene.arrive(250, 0, 4, lambda: queue.put("job"))
-            await scene.arrive(jobs, 4, 20, lambda: queue.put("job"))
+            await scene.arrive(0.95 * workers / seconds, 0, calm, lambda: queue.put("job"))
+            for step, rate in enumerate(rates):
+                await scene.arrive(rate / batch, calm + 4 * step, calm + 4 * step + 4, add_batch)
 
-        await asyncio.gather(add_jobs(), *(worker() for _ in range(60)))
+        await asyncio.gather(add_jobs(), *(worker() for _ in range(workers)))
 
-    play.__name__ = f"workers_whose_jobs_fall_to_{jobs}"
+    play.__name__ = f"workers_whose_{name}"
     return play
 
 
@@ -222,10 +273,16 @@ HEALTHY = [
     very_different_timeouts,
     hedged_calls,
     a_slow_tenant,
+    a_dependency_that_slows_down,
     a_hang_of_the_database,
     a_batch_that_fits_its_timeout,
     long_polls_without_news,
     long_polls_that_one_event_wakes,
     *map(long_polls_that_grow, (0.01, 0.05, 0.35)),
-    *map(workers_whose_jobs_become_rare, (5, 15)),
+    workers_that_poll("quick_jobs_become_rare", 0.2, 15, 15, 15, 15),
+    workers_that_poll("quick_jobs_become_very_rare", 0.2, 5, 5, 5, 5),
+    workers_that_poll("slow_jobs_become_rare", 4, 10, 10, 10, 10, workers=120),
+    workers_that_poll("slow_jobs_wake_all", 4, 10, 10, 10, 10, workers=120, kind=QueueThatWakesAll),
+    workers_that_poll("slow_jobs_dwindle", 4, 20, 14, 8, 4, 0, workers=120),
+    workers_that_poll("slow_jobs_come_in_batches", 4, 10, 10, 10, 10, workers=120, batch=4),
 ]

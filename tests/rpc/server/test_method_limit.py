@@ -11,10 +11,12 @@ from tests.rpc.server.limit_scenes import CAPACITY, HEALTHY, Database, Scene, ov
 pytestmark = pytest.mark.seeds(2, of=20)
 
 
+@pytest.mark.parametrize("is_loop_late", [False, True])
 @pytest.mark.parametrize("play", HEALTHY, ids=lambda play: play.__name__)
 @virtual_time
-async def test_a_healthy_system_is_not_shed(play, seed):
+async def test_a_healthy_system_is_not_shed(play, is_loop_late, seed):
     scene = Scene(seed)
+    scene.limit.is_loop_late = is_loop_late
     await play(scene)
     assert len(scene.ends) > 300
     assert scene.outcomes()["shed"] == 0
@@ -103,12 +105,17 @@ async def test_a_caller_who_can_outwait_the_queue_is_not_shed(seed):
     assert set(outcomes) == {"answered"}
 
 
+async def three_queries(seconds):
+    for _ in range(3):
+        await asyncio.sleep(seconds / 3)
+
+
 @virtual_time
 async def test_a_limit_that_cannot_help_ends_after_one_and_a_half_timeouts(seed):
     scene = Scene(seed)
 
     def slower_and_slower():
-        return asyncio.sleep(min(scene.now / 4, 2.2) * scene.dice.uniform(0.8, 1.2))
+        return three_queries(min(scene.now / 4, 2.2) * scene.dice.uniform(0.8, 1.2))
 
     await scene.arrive(30, 0, 40, lambda: scene.call(slower_and_slower, 2))
     refusals = [at for at, outcome in scene.ends if outcome == "shed"]
@@ -122,7 +129,7 @@ async def test_a_stray_quick_answer_does_not_prolong_a_limit_that_cannot_help(se
 
     def mostly_slow():
         is_quick = scene.now < 10 or scene.dice.random() < 0.05
-        return asyncio.sleep(0.02 if is_quick else 2.2 * scene.dice.lognormvariate(0, 0.1))
+        return three_queries(0.02 if is_quick else 2.2 * scene.dice.lognormvariate(0, 0.1))
 
     await scene.arrive(30, 0, 60, lambda: scene.call(mostly_slow, 2))
     refusals = [at for at, outcome in scene.ends if outcome == "shed"]

@@ -6,10 +6,10 @@ expire, too. A queue leaves a longer trace: first quick answers, and then more r
 answers, and mostly expiries. Only this trace cuts the limit. Otherwise a limit rises, or ends.
 
 Calls that queue for the event loop overtake each other at every `await`, so their answers come at any time. But a late
-loop is a sign of its own. With it, every late answer counts, and half as many expiries suffice.
+loop is a sign of its own. With it, half as many expiries suffice, and every late answer counts, except after a hang.
 
-Workers that poll for jobs wait in a queue, too, when jobs become rare. But their calls then come far less often than
-before, while those of an overload keep coming.
+Workers that poll for jobs wait in a queue, too, when jobs become rare. But their expiries waste nothing, whereas the
+calls of an overload expire after they have got their turn. And if jobs are quick, far fewer polls come than before.
 
 A dependency that slows down by itself can leave the same trace. But then the cut brings no quick answers, so it ends
 after `TRIAL`, and is not repeated.
@@ -25,10 +25,12 @@ RUN = 8
 QUICK = 0.5
 #: While most calls expire, a queue answers only after this part of the timeout. A long poll is answered at any time.
 LAST = 0.9
-#: The late answers that an earlier answer outweighs. If many calls do not queue, a limit would refuse those, too.
+#: The late answers and wasted turns that an earlier answer outweighs. A limit also refuses calls that do not queue.
 WEIGHT = 2
 #: Late answers are steady once they have come for this part of a timeout. One event may answer many long polls at once.
 STEADY = 0.25
+#: A trace has so many expiries that have wasted a turn. `RUN` other expiries outweigh one of them.
+WASTED = 4
 #: The factor by which the running calls, and their seconds, must have grown since answers were quick.
 #: Their rate must have fallen by less.
 MORE = 1.5
@@ -67,6 +69,7 @@ class MethodLimit:
         self._quick_rate = 0.0  # the answers a second in such runs, averaged over about the timeout before `_quick_at`
         self._quick_at = -inf
         self._expiries = 0  # less late answers, from 0 to RUN
+        self._wasted = 0.0  # the wasted turns that nothing has outweighed, from 0 to RUN
         self._mostly_expire = False  # from when `_expiries` reaches RUN until it is 0 again
         self._late_took = self._timeout = 0.0  # of the last late answer
         self._first_late_at = self._last_late_at = -inf
@@ -89,8 +92,16 @@ class MethodLimit:
         return self.running
 
     def outweigh(self) -> None:
-        """Weigh an answer that has not queued against the late answers."""
+        """Weigh an answer that has not queued against the late answers, and against the wasted turns.
+
+        A poll may be woken for a job that a new poll takes first. That wastes nothing.
+        """
         self.late = max(0, self.late - WEIGHT)
+        self._wasted = max(0.0, self._wasted - WEIGHT)
+
+    def note_wasted_turn(self) -> None:
+        """Record that a call is about to expire, although it has had its turn in a queue."""
+        self._wasted = min(RUN, self._wasted + 1)
 
     def end(self, crowd: int, started: float, timeout: float, now: float, is_answered: bool) -> None:
         """Record the end of a call. A caller who leaves late counts as an expiry: a proxy hides a part of the wait."""
@@ -109,10 +120,12 @@ class MethodLimit:
             self._count_late(started, timeout, now)
         else:
             self._expiries = min(RUN, self._expiries + 1)
+            self._wasted = max(0.0, self._wasted - 1 / RUN)
         if self._shows_a_queue(now):
-            self._cut(now)
-        elif self._expiries == RUN:
-            self._mostly_expire = not self.is_loop_late
+            if self._wasted >= WASTED or now < self._ends_at:
+                self._cut(now)
+        elif self._expiries == RUN and not (self.is_loop_late and self.late):
+            self._mostly_expire = True
 
     def _count_quick(self, crowd: int, started: float, timeout: float, now: float) -> None:
         self._quick += 1
@@ -122,7 +135,11 @@ class MethodLimit:
         self._quick_crowd, self._quick_took = crowd, now - started
         kept = max(0.0, 1 - (now - self._quick_at) / timeout)
         self._quick_rate, self._quick_at = kept * self._quick_rate + 1 / timeout, now
+        self._forget_trace()
+
+    def _forget_trace(self) -> None:
         self.late = self._expiries = 0
+        self._wasted = 0.0
         self._mostly_expire = False
 
     def _count_late(self, started: float, timeout: float, now: float) -> None:
@@ -159,7 +176,6 @@ class MethodLimit:
         rate = self.late / (self._last_late_at - self._first_late_at)
         self.most = max(1, CUT * self._quick_crowd, rate * LEAST * self._timeout)
         self._quick_crowd = inf
-        self.late = self._expiries = 0
-        self._mostly_expire = False
+        self._forget_trace()
         self._cut_at = now
         self._ends_at = now + TRIAL * self._timeout

@@ -6,8 +6,10 @@ A critical call is never shed, and takes none of the server's places.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import defaultdict
+from collections.abc import Iterator
 from math import ceil
 from time import monotonic
 from typing import Any, cast
@@ -16,7 +18,8 @@ from orbit_lite.errors import LoadShed, Status
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._log_limit import LogLimit
 from orbit_lite.rpc.server._attributes import ServerAttributes
-from orbit_lite.rpc.server._calls.method_limit import MethodLimit
+from orbit_lite.rpc.server._calls.method_limit import QUICK, MethodLimit
+from orbit_lite.rpc.server._calls.wakes import Wakes
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.errors import StatusReply
 from orbit_lite.rpc.wire.headers import RequestHead
@@ -40,6 +43,7 @@ class Places:
         self.held: dict[ServerCall[Any, Any], tuple[MethodLimit, int, float] | None] = {}
         self.methods: defaultdict[str, MethodLimit] = defaultdict(MethodLimit)
         self._attributes = attributes
+        self._wakes: dict[MethodLimit, Wakes] = {}  # only of the methods that have late answers, and running calls
         self._warnings = LogLimit()
 
     def is_full(self) -> bool:
@@ -80,6 +84,13 @@ class Places:
         if (limit := self.methods.get(path)) is not None and limit.late:
             limit.outweigh()
 
+    def note_abandoned(self, call: ServerCall[Any, Any], task: asyncio.Task[None]) -> None:
+        """Record that the task of a call's handler is about to be cancelled."""
+        if self._wakes and (counted := self.held.get(call)) is not None:
+            limit = counted[0]
+            if limit in self._wakes and self._wakes[limit].has_had_turn(task):
+                limit.note_wasted_turn()
+
     def free(self, call: ServerCall[Any, Any]) -> None:
         """Free the place of a call whose handler has ended, if it has one."""
         if (counted := self.held.pop(call, None)) is not None:
@@ -87,6 +98,23 @@ class Places:
             is_answered = not call._is_abandoned and call.status is not _EXPIRED
             limit.is_loop_late = self._attributes.queue.is_loop_late
             limit.end(crowd, call._started, timeout, monotonic(), is_answered)
+            if limit.late or limit in self._wakes:
+                self._watch(limit, timeout)
+
+    def _watch(self, limit: MethodLimit, timeout: float) -> None:
+        """Look at a method's late calls if that is due, or forget them once it has no late answers."""
+        now, wakes = monotonic(), self._wakes.get(limit)
+        if wakes is not None and now < wakes.due_at and limit.running:
+            return
+        if limit.late and limit.running:
+            self._wakes.setdefault(limit, Wakes()).look([*self._late_tasks(limit, now)], timeout, now)
+        elif wakes is not None:
+            del self._wakes[limit]
+
+    def _late_tasks(self, limit: MethodLimit, now: float) -> Iterator[asyncio.Task[None]]:
+        for call, counted in self.held.items():
+            if counted and counted[0] is limit and call.task and now - call._started >= QUICK * counted[2]:
+                yield call.task
 
     def _count_shed(self, cause: str) -> None:
         queue = self._attributes.queue
