@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 from benchmarks.network.message_samples import SAMPLES, write_samples
 from benchmarks.processes import Contender, Process, environment
@@ -51,6 +52,10 @@ OPERATIONS = (
     "`from_text`",
 )
 _PURE = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
+#: The least rounds of a measurement. A compiler or a collector of garbage may interrupt several in a row.
+_ROUNDS, _ROUNDS_WITH_COMPILER = 2, 5
+#: The least rounds of a warm-up. PyPy compiles after a number of runs, which a dear operation is slow to reach.
+_ROUNDS_TO_COMPILE = 15
 
 
 def case(operation: str, sample: str) -> str:
@@ -75,18 +80,27 @@ def message_operations(run: Run) -> Iterator[Step]:
             processes[contender.name] = Process(contender.python, side, folder.name, variables=_PURE)
             run.closing.append(processes[contender.name].end)
 
-    def measure(contender: Contender, operation: str, repeat: int) -> None:
+    def work(contender: Contender, operation: str, sample: str, seconds: float, rounds: int) -> Any:
+        ask = processes[contender.name].ask
+        return ask("measure", operation=operation, sample=sample, seconds=seconds, rounds=rounds)
+
+    def warm_up(contender: Contender, operation: str) -> None:
         for sample in SAMPLES:
-            ask = partial(processes[contender.name].ask, "measure", operation=operation, sample=sample)
-            if repeat == 0 and run.must_compile(contender):
-                ask(seconds=run.warm_up(contender) / 2)
-            usual, large = ask(seconds=run.seconds)
+            work(contender, operation, sample, run.warm_up(contender) / 2, _ROUNDS_TO_COMPILE)
+
+    def measure(contender: Contender, operation: str) -> None:
+        rounds = _ROUNDS_WITH_COMPILER if run.must_compile(contender) else _ROUNDS
+        for sample in SAMPLES:
+            usual, large = work(contender, operation, sample, run.seconds, rounds)
             run.results.add(SCENARIO, case(operation, sample), contender.name, _figures(usual, large))
 
     yield f"{SCENARIO}: start", start
-    for repeat, contender in run.interleaved(run.of_kind(OURS)):
+    for contender in filter(run.must_compile, run.of_kind(OURS)):
+        for operation in OPERATIONS:  # all come first, because they share code
+            yield f"{SCENARIO}: warm up {operation}", partial(warm_up, contender, operation)
+    for _, contender in run.interleaved(run.of_kind(OURS)):
         for operation in OPERATIONS:
-            yield f"{SCENARIO}: {operation}", partial(measure, contender, operation, repeat)
+            yield f"{SCENARIO}: {operation}", partial(measure, contender, operation)
 
 
 def _figures(usual: dict[str, float], large: dict[str, float]) -> dict[str, float]:

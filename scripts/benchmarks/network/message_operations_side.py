@@ -255,8 +255,8 @@ def turn(works: list[Work]) -> float:
     return 1e6 * (time.process_time() - began) / count
 
 
-def measure(folder: Path, operation: str, sample: str, seconds: float) -> list[dict[str, float]]:
-    """Return the microseconds of each kind's fastest turn, for each size. All take at least two turns."""
+def measure(folder: Path, operation: str, sample: str, seconds: float, rounds: int) -> list[dict[str, float]]:
+    """Return the microseconds of each kind's fastest turn, for each size. All take at least `rounds` turns."""
     sizes = []
     for scale in SCALES:
         batch = batch_of(folder, sample, scale)
@@ -264,9 +264,8 @@ def measure(folder: Path, operation: str, sample: str, seconds: float) -> list[d
         sizes.append({kind: [message[kind][operation] for message in batch] for kind in kinds})
     best = [dict.fromkeys(size, math.inf) for size in sizes]
     end = time.process_time() + seconds
-    rounds = 0
-    while rounds < 2 or time.process_time() < end:
-        rounds += 1
+    while rounds > 0 or time.process_time() < end:
+        rounds -= 1
         for size, fastest in zip(sizes, best, strict=True):
             for kind, works in size.items():
                 fastest[kind] = min(fastest[kind], turn(works))
@@ -279,7 +278,8 @@ def main() -> None:
     answer = partial(measure, folder)
     for line in sys.stdin:
         request = json.loads(line)
-        print(json.dumps(answer(request["operation"], request["sample"], request["seconds"])), flush=True)
+        del request["do"]
+        print(json.dumps(answer(**request)), flush=True)
 
 
 if __name__ == "__main__":
