@@ -332,9 +332,9 @@ async def test_a_run_that_need_not_wait_costs_its_queue_only_the_rows_of_its_slo
 
 @pytest.mark.slow
 async def test_runs_that_enter_a_long_queue_together_share_its_reads(monkeypatch):
-    def read(journal, questions, read=Journal.read):
+    def read(journal, questions, read=Journal.read, **options):
         reads.extend(each for each in questions if getattr(each, "space", None) == QUEUE)
-        return read(journal, questions)
+        return read(journal, questions, **options)
 
     reads = []
     monkeypatch.setattr(Journal, "read", read)
