@@ -36,6 +36,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Attempt, Json, JsonText, NodeId
 from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.model.participation import TransactionContext
+from orbit_lite.model.records import LaterCall
 from orbit_lite.telemetry.tracing import step
 
 #: The call whose method or hook runs now, also in the tasks that it started.
@@ -175,8 +176,8 @@ class ActorCall:
         self.has_counted = False
         #: The mark of its `Effect`. That is known only if it comes from a scheduled call.
         self.mark: str = ANY
-        #: If set, is called when the method has returned. It may raise, which undoes the method's changes.
-        self.before_commit: Callable[[OwnChange], None] | None = None
+        #: If set, is called when the method has returned. It may return a call to schedule, or raise to undo all.
+        self.before_commit: Callable[[OwnChange], LaterCall | None] | None = None
         #: Whether a request of the method has met an outage of the database; see `calls.outages`.
         self.has_met_outage = False
         #: The start time of the transaction that the method runs.

@@ -7,6 +7,10 @@ it may forward the call without knowing the actor's class.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
+
+#: A scheduled call of this method is never made. It stays parked, with its argument as the problem, for an operator.
+CHECK: Final = "$check"
 
 
 @dataclass(frozen=True, slots=True)

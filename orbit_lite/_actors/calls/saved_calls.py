@@ -4,9 +4,9 @@ Entries are only added or replaced, since the methods that an attempt reaches sa
 
 | name | value |
 |---|---|
-| the method's place, the call's digest, and a count of equal calls | `UNDOS POSITION ACTOR RESULT` |
+| the method's place, the call's digest, and a count of equal calls | `UNDOS POSITION ACTOR METHOD RESULT` |
 | such a name, `+` and an offset | the rest of a long value |
-| the place, ` read ` and a call's digest | `POSITION TIMES ANSWER` of a call that has changed nothing, or of a query |
+| the place, ` read ` and a call's digest | `POSITION ANSWER` of a call that has changed nothing, or of a query |
 | `undos` | how often attempts have undone calls |
 | `undone ` and an actor's digest, `wide` or `all` | the calls of that kind that were saved with fewer undos are void |
 | the place and ` stop` | why the method must not run again |
@@ -18,7 +18,7 @@ A call is *wide* if it may have changed other actors than its callee.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Mapping
 from hashlib import sha256
 from typing import Final, NamedTuple
 
@@ -41,11 +41,13 @@ class SavedCall(NamedTuple):
     Attributes:
         position: its number among the calls of its method.
         actor: the callee's digest.
+        method: the digest of the callee's type and method.
         result: JSON text, and the mark of the call's effect.
     """
 
     position: int
     actor: str
+    method: str
     result: str
 
     @property
@@ -77,10 +79,17 @@ class SavedCalls:
         self._entries = entries
         self._place = digest(place)
         self._undos = self._latest_undos = int(entries.get("undos", 0))
-        #: By a call's digest, how many of its entries this attempt has passed.
-        self._passed = Counter[str]()
-        #: By a read's digest, its first position in this attempt, how often it was made, and its first answer's digest.
-        self._reads: dict[str, tuple[int, int, str]] = {}
+        #: By a call's digest, the number of its entries, and by name those that count and are not taken yet.
+        self._counts = Counter[str]()
+        self._untaken: dict[str, dict[str, SavedCall]] = {}
+        for name, call in self._names():
+            self._counts[call] += 1
+            if saved := self._read(name):
+                self._untaken.setdefault(call, {})[name] = saved
+        #: The digests of the calls that a failed attempt has made more than once.
+        self.repeated = {call for call, equal in self._untaken.items() if len(equal) > 1}
+        #: By a read's digest, its first position in this attempt, and its first answer's digest.
+        self._reads: dict[str, tuple[int, str]] = {}
         #: The names of the earlier calls that may have been for other items than this attempt's.
         self._dropped: set[str] = set()
 
@@ -89,41 +98,45 @@ class SavedCalls:
         """Why the method must not run again; empty if it may."""
         return self._entries.get(f"{self._place} stop", "")
 
-    def take(self, call: str) -> SavedCall | None:
-        """Return the next earlier call that has this digest, and was not undone."""
-        while (name := f"{self._place}{call}{self._passed[call]}") in self._entries:
-            self._passed[call] += 1
-            if saved := self._read(name):
-                return saved
-        return None
+    def take(self, call: str, after: float = 0) -> SavedCall | None:
+        """Return an earlier call that has this digest and counts. Of equal calls, the first `after` a position."""
+        equal = self._untaken.get(call, {})
+        if call not in self.repeated:
+            after = 0
+        name = next((name for name, saved in equal.items() if saved.position > after), None)
+        return None if name is None else equal.pop(name)
 
     def left_out(self) -> list[tuple[str, SavedCall]]:
         """Return the digest and value of the earlier calls that this attempt has not taken, and that still count."""
-        return [(call, saved) for _, call, saved in self._untaken()]
+        return [(call, saved) for call, equal in self._untaken.items() for saved in equal.values()]
 
     def drop(self, calls: Container[str]) -> None:
         """Let the earlier calls with these digests no longer count."""
-        self._dropped.update(name for name, call, _ in self._names() if call in calls)
+        self._dropped.update(name for name, call in self._names() if call in calls)
 
     def note_read(self, call: str, position: int, answer: str) -> bool:
         """Record the answer to a call that has changed nothing, and return whether a failed attempt has got another.
 
-        If it is new, a loop over the work that is left begins at another item. Equal calls of two items look the same.
-        So if the failed attempt has repeated this read or a later change, its later calls no longer count.
+        If so, a loop over the work that is left begins at another item. If that loop begins with a call that is equal
+        for all items, nothing tells whose result to take. So the calls after the read then no longer count.
         """
-        if call in self._reads:
-            first, times, answer = self._reads[call]
-            self._reads[call] = first, times + 1, answer
+        if call in self._reads or len(self._reads) == _READS:
             return False
-        if len(self._reads) == _READS:
-            return False
-        self._reads[call] = position, 1, (answer := digest(answer))
+        self._reads[call] = position, (answer := digest(answer))
         earlier = self._entries.get(f"{self._place} read {call}", "").split()
-        if not earlier or earlier[2] == answer:
+        if not earlier or earlier[1] == answer:
             return False
-        later = {name: key for name, key, saved in self._untaken() if saved.position > int(earlier[0])}
-        if int(earlier[1]) > 1 or len(set(later.values())) < len(later):
-            self._dropped |= later.keys()
+        start = int(earlier[0])
+        later = sorted(
+            (saved.position, key, name)
+            for key, equal in self._untaken.items()
+            for name, saved in equal.items()
+            if saved.position > start
+        )
+        if later and later[0][1] in self.repeated:
+            for _, key, name in later:
+                del self._untaken[key][name]
+                self._dropped.add(name)
         return True
 
     def note_undos(self, entries: Mapping[str, str]) -> None:
@@ -143,7 +156,7 @@ class SavedCalls:
         entries |= {f"{self._place} read {call}": " ".join(map(str, read)) for call, read in self._reads.items()}
         if marks := [f"undone {kind}" for kind in undone]:
             entries |= dict.fromkeys(["undos", *marks], str(self._latest_undos + 1))
-        counts = self._passed.copy()
+        counts = self._counts.copy()
         for call, saved in calls:
             name, value = f"{self._place}{call}{counts[call]}", " ".join(map(str, (self._undos, *saved)))
             counts[call] += 1
@@ -151,27 +164,19 @@ class SavedCalls:
                 entries[f"{name}+{start}" if start else name] = value[start : start + _PIECE]
         return entries
 
-    def _untaken(self) -> Iterator[tuple[str, str, SavedCall]]:
-        """Yield the name, the digest and the value of each earlier call that this attempt has not passed."""
-        for name, call, count in self._names():
-            if count >= self._passed[call] and (saved := self._read(name)):
-                yield name, call, saved
-
-    def _names(self) -> Iterator[tuple[str, str, int]]:
-        """Yield the name, the digest and the count of equal calls for each entry of one of the method's calls."""
+    def _names(self) -> list[tuple[str, str]]:
+        """Return the name and the digest for each entry of one of the method's calls; equal calls in their order."""
         size = len(self._place)
-        for name in self._entries:
-            call, count = name[size : 2 * size], name[2 * size :]
-            if name.startswith(self._place) and call.isalnum() and count.isdigit():
-                yield name, call, int(count)
+        names = [name for name in self._entries if name.startswith(self._place) and name[size:].isalnum()]
+        return [(name, name[size : 2 * size]) for name in sorted(names, key=lambda name: (len(name), name))]
 
     def _read(self, name: str) -> SavedCall | None:
         value = self._entries[name]
-        if not value or name in self._dropped:
+        if not value:
             return None
         while piece := self._entries.get(f"{name}+{len(value)}"):
             value += piece
-        undos, position, actor, result = value.split(" ", 3)
-        saved = SavedCall(int(position), actor, result)
+        undos, position, actor, method, result = value.split(" ", 4)
+        saved = SavedCall(int(position), actor, method, result)
         kinds = (ALL, actor, WIDE) if saved.is_wide else (ALL, actor)
         return None if any(int(self._entries.get(f"undone {kind}", 0)) > int(undos) for kind in kinds) else saved

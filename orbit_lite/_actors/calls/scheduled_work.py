@@ -35,13 +35,15 @@ from orbit_lite._actors.effects import REACH_SIZE, Effect, OwnChange, effect_of,
 from orbit_lite._actors.idempotency import call_digest
 from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._actors.queries.query import Found, Search
+from orbit_lite._actors.system_methods import CHECK
+from orbit_lite._actors.threads.job import current_job
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Json
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._json_values import parse_result, render_json
-from orbit_lite.model.records import TOO_MANY_CALLS, Records, delivery_of
+from orbit_lite.model.records import TOO_MANY_CALLS, LaterCall, Records, delivery_of
 
 _log = logging.getLogger("orbit_lite.records")
 
@@ -109,7 +111,7 @@ class ScheduledWork:
         try:
             result = await serve()
             if saves_nothing := call.is_reading or cell.actor_type.state is None:
-                made.check_left_out(call)
+                made.stop_for(call, made.objection(call))
         except BaseException as error:
             made.note_failure(call, error)
             is_done = call.has_counted and not path  # a scheduled call is not retried after its own transaction
@@ -134,9 +136,25 @@ class ScheduledWork:
             actors = [actor_to_text(match.actor) for match in found.matches]
             await made.note_query(digest(f"{search.actor_type} {fields}"), f"{found.count} {actors}")
 
-    def _before_commit(self, cell: Cell, call: ActorCall, made: _MadeCalls, caller: str, change: OwnChange) -> None:
-        """Record what a durable actor's method has changed in its actor. Raises InvocationFailed to undo that."""
-        made.check_left_out(call)
+    def _before_commit(
+        self, cell: Cell, call: ActorCall, made: _MadeCalls, caller: str, change: OwnChange
+    ) -> LaterCall | None:
+        """Return a call to save with the changes of a durable actor's method, if an operator must check its work.
+
+        Its other effects have happened, so the method does not fail for that. Raises InvocationFailed if it has
+        deleted its actor, which can then keep no call.
+        """
+        objection = made.objection(call)
+        if change.after is None:
+            made.stop_for(call, objection)
+        self._note_change(cell, call, made, caller, change)
+        if not objection:
+            return None
+        name, reason = f"check-{made.delivery[0]}", f"{call.method} has succeeded, but {objection}"
+        _log.error("%s parks the call %s: %s", quote(str(call.reference)), name, reason)
+        return LaterCall(name, call.reference, CHECK, render_arguments([reason]), made.delivery[1])
+
+    def _note_change(self, cell: Cell, call: ActorCall, made: _MadeCalls, caller: str, change: OwnChange) -> None:
         if change.before == change.after and not change.has_written:
             call.mark = Effect.NONE
             return
@@ -191,7 +209,12 @@ class _Sent:
         return effect_of(self.call.mark)
 
     def saved(self, result: str) -> SavedCall:
-        return SavedCall(self.position, digest(self.call.reference), result)
+        return SavedCall(
+            self.position,
+            digest(self.call.reference),
+            digest(f"{self.call.reference.addressable_type}.{self.call.method}")[:REACH_SIZE],
+            result,
+        )
 
 
 class _MadeCalls:
@@ -227,7 +250,7 @@ class _MadeCalls:
         #: By position, the calls that were no reads, and those among them that have changed an actor or were skipped.
         self._tries: dict[int, Try] = {}
         self._succeeded: set[int] = set()
-        #: How often the loop has turned while no call was under way, and the callback that counts the next time.
+        #: The reads, and the turns of the loop while no call was under way; and the callback that counts such a turn.
         self._pauses = self._under_way = 0
         self._next_pause: asyncio.Handle | None = None
         #: The actors of the jobs that the method has launched, and those whose jobs it has seen fail.
@@ -284,22 +307,27 @@ class _MadeCalls:
         if reason := (await self._load()).stop:
             raise InvocationFailed.of(call.method, call.reference.addressable_type, reason)
 
-    def check_left_out(self, call: ActorCall) -> None:
-        """Raise InvocationFailed if a method that has returned has relied on a saved result that may not hold."""
-        if not self._path.skipped:
-            return
-        left_out = self._earlier.left_out()
-        if objection := self._path.objection(left_out):
-            self._stop = objection
-            call.refused = InvocationFailed.of(call.method, call.reference.addressable_type, objection)
+    def stop_for(self, call: ActorCall, reason: str) -> None:
+        """Raise InvocationFailed, now and in each later attempt, unless `reason` is empty."""
+        if reason:
+            self._stop = reason
+            call.refused = InvocationFailed.of(call.method, call.reference.addressable_type, reason)
             raise call.refused
-        if self._path.is_in_doubt(left_out):
+
+    def objection(self, call: ActorCall) -> str:
+        """Return why a method that has returned may have relied on a saved result that does not hold, or empty text."""
+        if not self._path.skipped:
+            return ""
+        left_out = self._earlier.left_out()
+        objection = self._path.objection(left_out)
+        if not objection and self._path.is_in_doubt(left_out):
             _log.warning(
                 "the retry of %s.%s has skipped a call, and left out a later call of a failed attempt. Check its "
                 "effects: that call may have undone the skipped one, or the skipped one was for another item",
                 quote(str(call.reference)),
                 call.method,
             )
+        return objection
 
     async def note_query(self, key: str, answer: str) -> None:
         """Record the answer to a query."""
@@ -308,6 +336,7 @@ class _MadeCalls:
 
     def _note_read(self, key: str, position: int, actor: str, answer: str) -> None:
         self._path.has_read = True
+        self._count_pause()  # an actor without state may have done outside work
         if self._earlier.note_read(key, position, answer):
             self._path.note_news(actor)
 
@@ -339,7 +368,10 @@ class _MadeCalls:
         has_random_key = launch == (actor, True)
         callee = actor.addressable_type if has_random_key else actor_to_text(actor)
         key = digest(f"{callee} {_digest_of(call, has_random_id=has_random_key)}")
-        saved = (await self._load()).take(key)
+        earlier = await self._load()
+        task = current_job.get() or asyncio.current_task()
+        saved = earlier.take(key, self._path.item_start(task))
+        names_item = key not in earlier.repeated
         self._count += 1
         self._tries[self._count] = Try(key, self._count, self._pauses)
         if saved and has_random_key:
@@ -347,7 +379,9 @@ class _MadeCalls:
         if is_job:
             self._jobs.add(actor)
         if saved:
-            self._path.note_skip(key, saved, actor)
+            self._path.note_skip(task, key, saved, actor)
+            if names_item:
+                self._path.note_item(task, saved)
             self._succeeded.add(self._count)
             return parse_result(saved.result)
         self._path.note_contact([digest(actor)])
@@ -371,6 +405,8 @@ class _MadeCalls:
                 sent.result = render_json(value, "the result") + call.mark
                 self._succeeded.add(sent.position)
                 self._path.note_change(key)
+                if names_item:
+                    self._path.note_item(task, None)
                 self._path.note_contact(listed_actors(call.mark))
             return value
         finally:

@@ -25,10 +25,12 @@ from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.scheduled.corrections import MAX_REFUSED_MS, Corrections, correction, next_round
 from orbit_lite._actors.scheduled.crashes import Crashes
 from orbit_lite._actors.scheduled.problems import read_problem, write_problem
+from orbit_lite._actors.system_methods import CHECK
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.layers import StoredCall
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState
+from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import call_from_proto
 from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, OverloadedError, StateUnavailable, StateUnknown
@@ -310,9 +312,10 @@ class Deliveries:
         waits = Waits(target.addressable_type)
         current_waits.set(waits)
         try:
-            if treatment.parked_as and not call.attempts:
+            doubt = "".join(map(str, parse_arguments(call.arguments))) if call.method == CHECK else ""
+            if doubt or (treatment.parked_as and not call.attempts):
                 update.attempts = 1  # an operator's retry is then delivered
-                update.problem = treatment.parked_as
+                update.problem = doubt or treatment.parked_as
                 await self._journal.update(update)
                 return
             if not admission.try_enter(call.target, waits):
