@@ -18,7 +18,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from orbit_lite._text import path_of, trim
+from orbit_lite._base.text import path_of, trim
 from orbit_lite.errors import ConfigurationError, Status, quote
 
 YEAR = 366 * 86_400.0

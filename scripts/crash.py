@@ -43,7 +43,7 @@ from crash_bank import crash_bank
 
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import Channel
-from orbit_lite.testing._errors import ClusterFailed
+from orbit_lite.testing.errors import ClusterFailed
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres
 from raft_processes.clients import Load, verdict_of

@@ -26,13 +26,13 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from orbit_lite._demo.cluster import Cluster, NodeProcess
+from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import ClusterError, Executed, InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
+from orbit_lite.node.testing.simulation.actors import bank
+from orbit_lite.node.testing.simulation.actors.bank import BOOK, Account, Book, Operation, draw_operation, length_in
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres
-from orbit_lite.testing.simulation.actors import bank
-from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Book, Operation, draw_operation, length_in
 
 __all__ = ["Round", "crash_bank"]
 

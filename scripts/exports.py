@@ -1,4 +1,4 @@
-"""Write orbit_lite/_exports.py from the imports that the packages have under `if TYPE_CHECKING:`.
+"""Write orbit_lite/_base/exports.py from the imports that the packages have under `if TYPE_CHECKING:`.
 
 The library cannot read those at run time, since a frozen program has no source.
 """
@@ -9,7 +9,7 @@ import ast
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-TARGET = ROOT / "orbit_lite" / "_exports.py"
+TARGET = ROOT / "orbit_lite" / "_base" / "exports.py"
 HEAD = '''"""The names that each package offers, by their module. `scripts/exports.py` generates this file."""
 
 # ruff: noqa: E501
@@ -31,7 +31,7 @@ def homes_in(source: str) -> dict[str, list[str]]:
 def text() -> str:
     """Return what the generated file must contain."""
     lines = ["EXPORTS = {"]
-    for folder in sorted(path.parent for path in TARGET.parent.rglob("__init__.py")):
+    for folder in sorted(path.parent for path in (ROOT / "orbit_lite").rglob("__init__.py")):
         source = (folder / "__init__.py").read_text(encoding="utf-8")
         if "_lazy.offer(" in source and (homes := homes_in(source)):
             lines.append(f'    "{".".join(folder.relative_to(ROOT).parts)}": {{')

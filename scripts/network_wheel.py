@@ -1,88 +1,61 @@
 #!/usr/bin/env python3
 """Build the wheel that has only the network layer, and print its path.
 
-The contract `network` in .importlinter lists its modules. This needs only the standard library. The same source gives
-the same bytes, if zlib is the same, too.
+This needs only the standard library. The same source gives the same bytes, if zlib is the same, too.
 """
 
 from __future__ import annotations
 
 import argparse
-import ast
 import base64
 import hashlib
 import re
 import sys
 import tomllib
-from collections.abc import Iterator, Mapping
-from configparser import ConfigParser
+from collections.abc import Iterator
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 ROOT = Path(__file__).resolve().parent.parent
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 PROJECT = PYPROJECT["project"]
-CONTRACTS = ConfigParser()
-CONTRACTS.read_string((ROOT / ".importlinter").read_text(encoding="utf-8"))
-LAYER = {key: CONTRACTS["importlinter:contract:network"][key].split() for key in ("modules", "without")}
+#: What the wheel lacks. The contract `network` in .importlinter says that the rest imports none of it.
+LEFT_OUT = tuple(
+    f"orbit_lite.{name}" for name in ("__main__", "actors", "cli", "directory", "django", "node", "transactions")
+)
+#: Those of the project's requirements and extras that the wheel has, too. Only `rpc/server/http1` imports uvicorn, and
+#: only the command and nodes open that port.
+REQUIREMENTS = ("betterproto", "grpclib", "h11", "hpack", "multidict")
+EXTRAS = ("testing", "security")
 #: What the packages have beside their modules.
 DATA = ("orbit_lite/py.typed", "gen/orbit_proto/py.typed", "gen/orbit_proto/descriptors.binpb")
 TAG = "py3-none-any"
 
 
-def is_within(module: str, package: str) -> bool:
-    return f"{module}.".startswith(f"{package}.")
-
-
-def belongs_to_layer(module: str) -> bool:
-    """Return whether a module is listed, lies in a listed package, or is the `__init__` above a listed module."""
-    if any(is_within(module, f"orbit_lite.{name}") for name in LAYER["without"]):
-        return False
-    listed = (f"orbit_lite.{name}" for name in LAYER["modules"])
-    return any(is_within(module, name) or is_within(name, module) for name in listed)
-
-
 def package_files() -> dict[str, bytes]:
     """Return the content of each file of the two packages, by its path in the wheel."""
     paths = [*ROOT.glob("gen/orbit_proto/**/*.py"), *(ROOT / name for name in DATA)]
-    left_out = []
-    for path in ROOT.glob("orbit_lite/**/*.py"):
-        module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
-        if belongs_to_layer(module):
-            paths.append(path)
-        elif belongs_to_layer(module.rpartition(".")[0]):
-            left_out.append(module)
+    sources = (path.relative_to(ROOT) for path in ROOT.glob("orbit_lite/**/*.py"))
+    paths += (ROOT / path for path in sources if ".".join(path.with_suffix("").parts[:2]) not in LEFT_OUT)
     files = {path.relative_to(ROOT).as_posix().removeprefix("gen/"): path.read_bytes() for path in paths}
-    before, after = files["orbit_lite/_left_out.py"].split(b" = ()")
-    files["orbit_lite/_left_out.py"] = before + f" = {tuple(sorted(left_out))}".encode() + after
+    before, after = files["orbit_lite/_base/left_out.py"].split(b" = ()")
+    files["orbit_lite/_base/left_out.py"] = before + f" = {LEFT_OUT}".encode() + after
     return files
 
 
-def imported_packages(source: bytes) -> Iterator[str]:
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Import):
-            yield from (alias.name.partition(".")[0] for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            yield node.module.partition(".")[0]
-
-
-def requirement_fields(files: Mapping[str, bytes]) -> Iterator[str]:
-    """Yield the lines of the metadata for each of the project's requirements that one of the files imports."""
-    imported = {name for path, source in files.items() if path.endswith(".py") for name in imported_packages(source)}
-
-    def used(requirements: list[str]) -> list[str]:
-        return [text for text in requirements if re.split(r"[^\w-]", text)[0] in imported]
-
-    yield from (f"Requires-Dist: {text}" for text in used(PROJECT["dependencies"]))
-    for extra, requirements in PROJECT["optional-dependencies"].items():
-        if used(requirements):
-            yield f"Provides-Extra: {extra}"
-        for text in used(requirements):
+def requirement_fields() -> Iterator[str]:
+    """Yield the lines of the metadata for the wheel's requirements and extras, with the project's bounds."""
+    for text in PROJECT["dependencies"]:
+        if re.split(r"[^\w-]", text)[0] in REQUIREMENTS:
+            yield f"Requires-Dist: {text}"
+    for extra in EXTRAS:
+        yield f"Provides-Extra: {extra}"
+        for text in PROJECT["optional-dependencies"][extra]:
             requirement, _, marker = text.partition("; ")
             yield f"Requires-Dist: {requirement}; extra == '{extra}'" + (f" and ({marker})" if marker else "")
 
 
-def metadata_files(version: str, files: Mapping[str, bytes]) -> dict[str, list[str]]:
+def metadata_files(version: str) -> dict[str, list[str]]:
     """Return the lines of each file in the folder `.dist-info`, except RECORD."""
     plugins = []
     for group, entries in PROJECT["entry-points"].items():
@@ -96,7 +69,7 @@ def metadata_files(version: str, files: Mapping[str, bytes]) -> dict[str, list[s
             f"License-Expression: {PROJECT['license']}",
             "License-File: LICENSE",
             f"Requires-Python: {PROJECT['requires-python']}",
-            *requirement_fields(files),
+            *requirement_fields(),
         ],
         "WHEEL": ["Wheel-Version: 1.0", "Generator: orbit-lite", "Root-Is-Purelib: true", f"Tag: {TAG}"],
         "entry_points.txt": plugins,
@@ -120,7 +93,7 @@ def build(folder: Path) -> Path:
     (full_version,) = re.findall(r'__version__ = "(.+)"', files["orbit_lite/__init__.py"].decode())
     version = f"{full_version}+network"
     about = f"orbit_lite-{version}.dist-info"
-    files |= {f"{about}/{name}": as_file(lines) for name, lines in metadata_files(version, files).items()}
+    files |= {f"{about}/{name}": as_file(lines) for name, lines in metadata_files(version).items()}
     files[f"{about}/RECORD"] = as_file([*(record_line(*file) for file in files.items()), f"{about}/RECORD,,"])
 
     wheel = folder / f"orbit_lite-{version}-{TAG}.whl"

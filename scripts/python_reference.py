@@ -20,12 +20,12 @@ TITLES = {
 #: Classes that users get from methods, and never import.
 RETURNED = {
     "orbit_lite": (
-        "orbit_lite._actors.queries.query.Query",
-        "orbit_lite._actors.queries.query.Results",
-        "orbit_lite._actors.queries.query.IndexStatus",
-        "orbit_lite._actors.subscriptions.subscription.Subscription",
-        "orbit_lite._actors.workflows.handle.RunStatus",
-        "orbit_lite._actors.collections.pending.Scan",
+        "orbit_lite.actors.queries.query.Query",
+        "orbit_lite.actors.queries.query.Results",
+        "orbit_lite.actors.queries.query.IndexStatus",
+        "orbit_lite.actors.subscriptions.subscription.Subscription",
+        "orbit_lite.actors.workflows.handle.RunStatus",
+        "orbit_lite.actors.collections.pending.Scan",
     )
 }
 

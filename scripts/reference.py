@@ -16,11 +16,11 @@ from pathlib import Path
 
 import click
 
+from orbit_lite.cli.codes import CODES, FAMILIES, Explanation
 from orbit_lite.cli.main import cli
 from orbit_lite.config import Config
 from orbit_lite.node.settings.loading import SETTINGS, Setting
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.telemetry.codes import CODES, FAMILIES, Explanation
 from orbit_lite.telemetry.families import HELP
 
 FOLDER = Path(__file__).resolve().parent.parent / "docs" / "reference"
@@ -130,7 +130,7 @@ def all_classes() -> str:
     rows = ""
     for path in dict.fromkeys(setting.attribute.rpartition(".")[0] for setting in SETTINGS):
         cls, (holder, _, field) = class_at(path), path.rpartition(".")
-        package = ".".join(cls.__module__.split(".")[:2]).replace("._", ".")  # `actors` offers the names of `_actors`
+        package = ".".join(cls.__module__.split(".")[:2])
         home = package if cls.__name__ in import_module(package).__all__ else cls.__module__
         argument = f"{class_at(holder).__name__}({field}=…)" if path else "OrbitNode(config)"
         calls = ", ".join(f"`{call}`" for call in WITHOUT_NODE.get(cls.__name__, ())) or "–"

@@ -15,9 +15,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Self
 
-from orbit_lite._system.listening import create_server
-from orbit_lite.background import Tasks
-from orbit_lite.testing._ports import HOST
+from orbit_lite._base.background import Tasks
+from orbit_lite._base.system.listening import create_server
+from orbit_lite.testing.ports import HOST
 
 __all__ = ["Direction", "Relay"]
 

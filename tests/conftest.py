@@ -26,11 +26,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from orbit_lite._left_out import LEFT_OUT
-from orbit_lite.security._signing.tools import can_sign, sign
+from orbit_lite._base.left_out import LEFT_OUT
 from orbit_lite.security.certificates import Subject
-from orbit_lite.testing._ports import reserve
+from orbit_lite.security.signing.tools import can_sign, sign
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+from orbit_lite.testing.ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 #: The one seed of a run: for Hypothesis, for `random`, and for the order of sets. Python reads the variable when it
@@ -208,7 +208,7 @@ def _dormant_recoveries(request: pytest.FixtureRequest) -> Iterator[None]:
     """Reach the nodes of this process."""
     with pytest.MonkeyPatch.context() as patch:
         if request.config.option.dormant:
-            patch.setattr("orbit_lite._actors.workflows.activation.recoveries._MAX_TIMED", 0)
+            patch.setattr("orbit_lite.actors.workflows.activation.recoveries._MAX_TIMED", 0)
         yield
 
 

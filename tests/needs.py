@@ -10,7 +10,7 @@ from importlib.metadata import distributions
 
 import pytest
 
-from orbit_lite.fast import FAST
+from orbit_lite._base.fast import FAST
 
 _IS_WINDOWS = sys.platform == "win32"
 _HAS_DJANGO_6 = any(int(found.version.partition(".")[0]) >= 6 for found in distributions(name="django"))

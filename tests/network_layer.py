@@ -7,10 +7,10 @@ import traceback
 
 import pytest
 
-from orbit_lite._left_out import NeedsFullInstall
+from orbit_lite._base.left_out import NeedsFullInstall
 
 #: The modules that import a name on a program's behalf.
-_LOADERS = {"orbit_lite._left_out", "orbit_lite._lazy", "orbit_lite.testing.plugin"}
+_LOADERS = {"orbit_lite._base.left_out", "orbit_lite._base.lazy", "orbit_lite.testing.plugin"}
 
 
 def _reason_to_skip(call):

@@ -17,7 +17,7 @@ from contextlib import redirect_stderr, redirect_stdout
 
 import click
 
-from orbit_lite._system.shell import drop_unread_output
+from orbit_lite._base.system.shell import drop_unread_output
 from orbit_lite.cli import _WHOLE_PROGRAM
 from orbit_lite.cli.output import Escaping
 from orbit_lite.cli.problems import FAILED, INTERRUPTED, Problem, show_verbs
@@ -27,44 +27,44 @@ from orbit_lite.errors import OrbitError
 #: no command, and each command loads only what it needs itself.
 _GROUPS = {
     "gRPC services": {
-        "generate": ("_develop.generate", "Generate Python modules from .proto files."),
-        "run": ("_develop.run", "Serve your own gRPC services."),
-        "call": ("_develop.call", "Call a method of any gRPC server."),
-        "health": ("_node.health", "Check whether a server or node is serving."),
+        "generate": ("develop.generate", "Generate Python modules from .proto files."),
+        "run": ("develop.run", "Serve your own gRPC services."),
+        "call": ("develop.call", "Call a method of any gRPC server."),
+        "health": ("node.health", "Check whether a server or node is serving."),
     },
     "Actors and workflows": {
         "demo": ("demo.command", "Run a demo: a bank on a cluster of nodes."),
-        "serve": ("_node.serve", "Run a node until it is stopped."),
-        "config": ("_node.settings", "Show all settings and where they come from."),
-        "invoke": ("_data.invoke", "Call a method of an actor."),
-        "actors": ("_data.actors", "Inspect and repair actors."),
-        "workflows": ("_data.workflows", "Start, inspect and repair the runs of workflows."),
-        "queues": ("_data.workflows", "List, pause and resume queues."),
-        "tx": ("_data.transactions", "Inspect open transactions, and resolve those in doubt."),
-        "sim": ("_develop.sim", "Run simulated clusters with injected faults."),
+        "serve": ("node.serve", "Run a node until it is stopped."),
+        "config": ("node.settings", "Show all settings and where they come from."),
+        "invoke": ("data.invoke", "Call a method of an actor."),
+        "actors": ("data.actors", "Inspect and repair actors."),
+        "workflows": ("data.workflows", "Start, inspect and repair the runs of workflows."),
+        "queues": ("data.workflows", "List, pause and resume queues."),
+        "tx": ("data.transactions", "Inspect open transactions, and resolve those in doubt."),
+        "sim": ("develop.sim", "Run simulated clusters with injected faults."),
     },
     "Clusters": {
-        "status": ("_cluster.nodes", "Show the status of a node."),
-        "nodes": ("_cluster.nodes", "List the members of the cluster."),
-        "top": ("_cluster.top", "Watch the cluster live."),
-        "doctor": ("_cluster.doctor", "Find what is wrong with a cluster."),
-        "timeline": ("_cluster.events", "Show what happened in a cluster, in order."),
-        "dump": ("_cluster.events", "Save the recent events of a node."),
-        "invite": ("_cluster.certificates", "Print the command that joins another machine."),
-        "cert": ("_cluster.certificates", "Manage the certificates of a cluster."),
-        "drain": ("_cluster.nodes", "Let a node finish its running calls and accept no new ones."),
-        "rebalance": ("_cluster.rebalance", "Spread actors over nodes that have joined."),
-        "raft": ("_cluster.raft", "Inspect Raft, change its members, back up and restore."),
+        "status": ("cluster.nodes", "Show the status of a node."),
+        "nodes": ("cluster.nodes", "List the members of the cluster."),
+        "top": ("cluster.top", "Watch the cluster live."),
+        "doctor": ("cluster.doctor", "Find what is wrong with a cluster."),
+        "timeline": ("cluster.events", "Show what happened in a cluster, in order."),
+        "dump": ("cluster.events", "Save the recent events of a node."),
+        "invite": ("cluster.certificates", "Print the command that joins another machine."),
+        "cert": ("cluster.certificates", "Manage the certificates of a cluster."),
+        "drain": ("cluster.nodes", "Let a node finish its running calls and accept no new ones."),
+        "rebalance": ("cluster.rebalance", "Spread actors over nodes that have joined."),
+        "raft": ("cluster.raft", "Inspect Raft, change its members, back up and restore."),
     },
     "Backups": {
-        "backup": ("_backup.taking", "Write a backup of a cluster, or verify one."),
-        "restore": ("_backup.restoring", "Create a cluster's first node from a backup."),
-        "resume": ("_backup.restoring", "Let scheduled calls and runs go on after a restore."),
+        "backup": ("backup.taking", "Write a backup of a cluster, or verify one."),
+        "restore": ("backup.restoring", "Create a cluster's first node from a backup."),
+        "resume": ("backup.restoring", "Let scheduled calls and runs go on after a restore."),
     },
     "Help": {
-        "explain": ("_develop.explain", "Explain an error by its ORB code."),
-        "version": ("_develop.about", "Print the versions of orbit-lite and Python."),
-        "completion": ("_develop.about", "Print the completion script for a shell."),
+        "explain": ("develop.explain", "Explain an error by its ORB code."),
+        "version": ("develop.about", "Print the versions of orbit-lite and Python."),
+        "completion": ("develop.about", "Print the completion script for a shell."),
     },
 }
 _VERBS = dict(sorted(verb for group in _GROUPS.values() for verb in group.items()))

@@ -87,7 +87,7 @@ def ended_by_sigterm() -> Iterator[None]:
     import signal
     import threading
 
-    from orbit_lite._system.signals import TERMINATE, handling
+    from orbit_lite._base.system.signals import TERMINATE, handling
 
     signals_by_exit: dict[BaseException | None, int] = {}
     report = sys.unraisablehook

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, TextIO
 
-from orbit_lite._text import takes_unicode
+from orbit_lite._base.text import takes_unicode
 from orbit_lite.errors import escaped, quote
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite._text import endpoints_in
-from orbit_lite.cli._paths import UserPath
+from orbit_lite._base.text import endpoints_in
+from orbit_lite.cli.paths import UserPath
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class Place:
         """
         if self.file is None:
             return None
-        from orbit_lite.security.clusters import credentials_of
+        from orbit_lite.node.security.clusters import credentials_of
 
         return credentials_of(self.file)[1]
 
@@ -86,7 +86,7 @@ def _one_node(_: click.Context, __: click.Parameter, value: str) -> str:
     urls = endpoints_in(value)
     if len(urls) < 2:
         return urls[0] if urls else ""
-    from orbit_lite.security.bookmarks import listens
+    from orbit_lite.node.security.bookmarks import listens
 
     return next((url for url in urls if listens(url if "://" in url else f"//{url}")), urls[0])
 
@@ -126,7 +126,7 @@ def probed(endpoint: str) -> str:
     """
     if click.get_current_context().get_parameter_source("endpoint") is not click.core.ParameterSource.DEFAULT:
         return endpoint
-    from orbit_lite.security.bookmarks import local_node
+    from orbit_lite.node.security.bookmarks import local_node
 
     return local_node(DEFAULT_ENDPOINT).removeprefix("https://")
 
@@ -150,8 +150,8 @@ def place_of(endpoint: str) -> Place:
 
 
 def _find_place(endpoint: str, context: click.Context | None) -> Place:
-    from orbit_lite.security.bookmarks import listens
-    from orbit_lite.security.clusters import credentials_of, find, known
+    from orbit_lite.node.security.bookmarks import listens
+    from orbit_lite.node.security.clusters import credentials_of, find, known
 
     given = None if context is None else context.meta.get(_KEY)
     is_default = (

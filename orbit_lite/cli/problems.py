@@ -114,7 +114,7 @@ def _hint(error: OrbitError) -> str:
 
 def _explained(orb_code: str) -> str:
     """Return advice on how to fix the error with this code, and where to read more; "" for an unknown code."""
-    from orbit_lite.telemetry.codes import CODES, without_links
+    from orbit_lite.cli.codes import CODES, without_links
 
     if (known := CODES.get(orb_code)) is None:
         return ""

@@ -13,7 +13,7 @@ does no input or output, except that `orbit_lite.codec.extensions.options_of` re
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.codec.binary import decode as decode

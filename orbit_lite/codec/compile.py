@@ -21,12 +21,12 @@ from typing import Any
 
 import betterproto
 
-from orbit_lite.codec._given import list_to_keep
-from orbit_lite.codec._parts import Parts
-from orbit_lite.codec._rows import rows_reader_source, rows_writer_source
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
+from orbit_lite.codec.given import list_to_keep
+from orbit_lite.codec.parts import Parts
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, plan_of
+from orbit_lite.codec.rows import rows_reader_source, rows_writer_source
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
 
@@ -149,7 +149,7 @@ def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Calla
 def _of_rows(function: str, plan: MessagePlan, number: int) -> Callable[..., Any] | None:
     """Compile a fast function that encodes or decodes a long list of messages of one class.
 
-    The fast path, in _rows.py, supports only classes whose fields are all non-repeated scalars. For any other class,
+    The fast path, in rows.py, supports only classes whose fields are all non-repeated scalars. For any other class,
     return None.
 
     Args:

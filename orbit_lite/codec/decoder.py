@@ -27,12 +27,12 @@ from collections.abc import Callable, Sequence
 from textwrap import indent
 from typing import Any
 
-from orbit_lite.codec._enums import members_of
-from orbit_lite.codec._given import entries_to_send, list_to_keep
-from orbit_lite.codec._parts import Parts, parts_of
-from orbit_lite.codec._rows import ENABLED, LEAST_ROWS, may_have_rows
+from orbit_lite.codec.enums import members_of
 from orbit_lite.codec.faults import READ_ERRORS, locate
+from orbit_lite.codec.given import entries_to_send, list_to_keep
+from orbit_lite.codec.parts import Parts, parts_of
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, converted, is_sent, raw_state
+from orbit_lite.codec.rows import ENABLED, LEAST_ROWS, may_have_rows
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import (
     GROUP_START,

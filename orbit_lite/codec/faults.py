@@ -8,9 +8,9 @@ from typing import Any
 
 import betterproto
 
-from orbit_lite.codec._given import entries_to_send, list_to_send
 from orbit_lite.codec.encoder import value_writer
 from orbit_lite.codec.errors import EncodeError
+from orbit_lite.codec.given import entries_to_send, list_to_send
 from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import Fault

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, Self, TypeVa
 
 import betterproto
 
-from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.message import Message
+from orbit_lite.codec.nullable import NullableMessage
 from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField
 from orbit_lite.codec.stub import ServiceStub
 

@@ -8,7 +8,7 @@ changes which fields of the message are present.
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.converters.commands import RaftCommandConverter as RaftCommandConverter

@@ -38,7 +38,7 @@ from orbit_lite.model import (
     NodeLeave,
     RaftCommand,
 )
-from orbit_lite.model._formats import NEWER
+from orbit_lite.model.formats import NEWER
 from orbit_lite.model.raft import is_kind
 
 _NODE_VARIANTS: dict[str, type[ElectLeader | NodeJoin | NodeLeave]] = {

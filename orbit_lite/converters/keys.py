@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from orbit_lite._kinds import check_kind
-from orbit_lite.converters._derived import Converter, Field
+from orbit_lite._base.kinds import check_kind
+from orbit_lite.converters.derived import Converter, Field
 from orbit_lite.converters.presence import build, domain, fields, one_of
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import (

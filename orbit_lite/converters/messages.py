@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from orbit_lite._kinds import check_kind
-from orbit_lite.converters._derived import Converter
+from orbit_lite._base.kinds import check_kind
+from orbit_lite.converters.derived import Converter
 from orbit_lite.converters.keys import AddressableReferenceConverter
 from orbit_lite.converters.nodes import NodeIdConverter
 from orbit_lite.converters.presence import build, each, fields, int32, int64, one_of, optional, required, text

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from orbit_lite._kinds import check_kind
-from orbit_lite.converters._derived import Converter, Field
-from orbit_lite.converters._forms import node_id_from_text
+from orbit_lite._base.kinds import check_kind
+from orbit_lite.converters.derived import Converter, Field
+from orbit_lite.converters.forms import node_id_from_text
 from orbit_lite.converters.presence import build, domain, enum_number, fields, text
 from orbit_lite.errors import ConversionError, quote
 from orbit_lite.model import AddressableLease, NodeCapabilities, NodeId, NodeInfo, NodeLease, NodeStatus

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from orbit_lite.converters._derived import Converter, Field
-from orbit_lite.converters._forms import Form
 from orbit_lite.converters.commands import RaftCommandConverter
+from orbit_lite.converters.derived import Converter, Field
+from orbit_lite.converters.forms import Form
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LogEntry, VoteRequest, VoteResponse
 from orbit_proto.orbit.consensus import (
     AppendEntriesRequestProto,

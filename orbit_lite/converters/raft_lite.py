@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from orbit_lite.converters._derived import Converter, Custom, Field, write_items
-from orbit_lite.converters._forms import Form
 from orbit_lite.converters.commands import RaftCommandConverter
+from orbit_lite.converters.derived import Converter, Custom, Field, write_items
+from orbit_lite.converters.forms import Form
 from orbit_lite.converters.presence import Fields, build, domain, fields, inside, texts, uint64
 from orbit_lite.model import LiteKind, RaftCommand, VoteRequest, VoteResponse
 from orbit_lite.raft.core.configurations import decode_configuration, encode_configuration

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from orbit_lite._kinds import check_kind
+from orbit_lite._base.kinds import check_kind
 from orbit_lite.errors import ConversionError
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

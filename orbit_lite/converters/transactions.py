@@ -14,9 +14,9 @@ import dataclasses
 from functools import cache, partial
 from typing import Any, Final
 
-from orbit_lite._kinds import check_kind
-from orbit_lite.converters._derived import Converter, Custom, Field, Pairing, write_items
-from orbit_lite.converters._forms import Form
+from orbit_lite._base.kinds import check_kind
+from orbit_lite.converters.derived import Converter, Custom, Field, Pairing, write_items
+from orbit_lite.converters.forms import Form
 from orbit_lite.converters.json_text import dump_json, load_json
 from orbit_lite.converters.keys import KeyKinds, ReferenceTextConverter, always_string
 from orbit_lite.converters.presence import Fields, build, each, fields, inside, one_of, optional_text, text

@@ -5,7 +5,7 @@ There is one directory for each way to find that out:
     announced/    without consensus: nodes announce themselves, and each computes the same home for an actor
     replicated/   with consensus: the members agree on everything in the Raft log
     etcd/         the members and the owners of partitions are keys in etcd, and the owners keep the homes in memory
-    _postgres/    the same keys in PostgreSQL
+    postgres/     the same keys in PostgreSQL
 
 Each directory also knows which nodes host which types of actors. All but the announced directory give an actor one home
 at a time. In the announced directory, two nodes may disagree for a moment while a node joins or leaves.
@@ -16,7 +16,7 @@ at a time. In the announced directory, two nodes may disagree for a moment while
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.directory.placement import Placement as Placement

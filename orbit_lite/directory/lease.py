@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable
 
-from orbit_lite.directory._drift import usable
+from orbit_lite.directory.drift import usable
 
 #: Seconds for methods to end once their actors may live elsewhere.
 _CUT_GRACE = 0.1

@@ -8,8 +8,8 @@ from collections.abc import Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from orbit_lite._runtime.futures import settle
-from orbit_lite._runtime.outcomes import future_of
+from orbit_lite._base.runtime.futures import settle
+from orbit_lite._base.runtime.outcomes import future_of
 from orbit_lite.errors import DrainingError
 
 _K = TypeVar("_K", bound=Hashable)

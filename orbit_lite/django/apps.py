@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.apps import AppConfig
 from django.core import checks
 
-from orbit_lite.django._settings import our_backends
+from orbit_lite.django.settings import our_backends
 
 
 class OrbitConfig(AppConfig):  # type: ignore[misc]  # Django ships no types
@@ -23,6 +23,6 @@ class OrbitConfig(AppConfig):  # type: ignore[misc]  # Django ships no types
 
 
 def _check_settings(**_: object) -> list[checks.CheckMessage]:
-    from orbit_lite.django._checks import find_problems  # noqa: PLC0415  # Django 5.2 may lack its package for tasks
+    from orbit_lite.django.checks import find_problems  # noqa: PLC0415  # Django 5.2 may lack its package for tasks
 
     return find_problems()

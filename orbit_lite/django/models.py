@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from orbit_lite.django._settings import uses_outbox
+from orbit_lite.django.settings import uses_outbox
 
 
 class PendingTask(models.Model):  # type: ignore[misc]  # Django ships no types
@@ -22,7 +22,7 @@ class PendingTask(models.Model):  # type: ignore[misc]  # Django ships no types
     niceness = models.SmallIntegerField(default=0)
     #: From when a node may claim the row, in Unix milliseconds; 0 if none has claimed it yet.
     due = models.BigIntegerField(default=0)
-    #: The number of the latest claim; see `_claims`.
+    #: The number of the latest claim; see `claims`.
     claim = models.BigIntegerField(default=0)
     #: How often its run could not be started, and the latest exception as "module.Class: text".
     failures = models.IntegerField(default=0)

@@ -11,7 +11,7 @@ The client fails over between members, renews its token, and resumes watches. It
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.errors import LeaseExpired as LeaseExpired

@@ -9,7 +9,7 @@ import logging
 import time
 from math import inf
 
-from orbit_lite._runtime.host import ssl
+from orbit_lite._base.runtime.host import ssl
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd.etcd_config import EtcdConfig, read_password
 from orbit_lite.etcd.methods import AUTHENTICATE

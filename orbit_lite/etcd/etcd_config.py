@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
-from orbit_lite._text import path_of, read_text
+from orbit_lite._base.text import path_of, read_text
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.rpc.endpoint import Endpoint
 

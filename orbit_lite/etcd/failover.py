@@ -19,8 +19,8 @@ from math import inf
 from time import monotonic
 from typing import TypeVar
 
-from orbit_lite._runtime.outcomes import gather
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
+from orbit_lite._base.runtime.outcomes import gather
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectError, Executed, OrbitError
 from orbit_lite.etcd.credentials import Login

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 
-from orbit_lite.background import create_task
+from orbit_lite._base.background import create_task
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, LeaseExpired, OrbitError
 from orbit_lite.etcd.failover import BACKOFF, Failover

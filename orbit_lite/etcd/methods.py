@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from orbit_lite._base.fast import FAST
 from orbit_lite.codec import decode
-from orbit_lite.fast import FAST
 from orbit_proto import etcdserverpb as pb
 
 R = TypeVar("R")

@@ -9,7 +9,7 @@ import os
 import sys
 from pathlib import Path
 
-from orbit_lite._system.processes import become
+from orbit_lite._base.system.processes import become
 from orbit_lite.grpcio._install import VERSION
 from orbit_lite.grpcio._stand_in import write_stand_in
 

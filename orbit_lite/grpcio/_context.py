@@ -12,11 +12,11 @@ from threading import get_ident
 from typing import Any, NoReturn
 from urllib.parse import quote
 
-from orbit_lite._runtime.baton import in_place_of
-from orbit_lite._runtime.host import ssl
-from orbit_lite._runtime.outcomes import run_from_thread
-from orbit_lite._runtime.wakeup import Wakeup
-from orbit_lite.background import spawn
+from orbit_lite._base.background import spawn
+from orbit_lite._base.runtime.baton import in_place_of
+from orbit_lite._base.runtime.host import ssl
+from orbit_lite._base.runtime.outcomes import run_from_thread
+from orbit_lite._base.runtime.wakeup import Wakeup
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._failures import details_of
@@ -27,7 +27,7 @@ from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio._tls import names_in
 from orbit_lite.rpc.client.handover import post
 from orbit_lite.rpc.link.stream import SLICE
-from orbit_lite.rpc.server._driven import DrivenServerCall
+from orbit_lite.rpc.server.driven import DrivenServerCall
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, StatusReply
 from orbit_lite.rpc.wire.metadata import NOTHING

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from types import ModuleType, SimpleNamespace
 from typing import Any, NoReturn, TypeVar
 
-from orbit_lite._runtime.blocking import HOST
+from orbit_lite._base.runtime.blocking import HOST
 from orbit_lite.grpcio import _channel, _failures, _handlers, _intercept, _server, aio
 from orbit_lite.grpcio._context import ThreadContext
 from orbit_lite.grpcio._credentials import ChannelCredentials

@@ -14,10 +14,10 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from orbit_lite._runtime.outcomes import run_from_thread
-from orbit_lite._system import PATIENCE
-from orbit_lite._system.sockets import take_over
-from orbit_lite.background import Tasks
+from orbit_lite._base.background import Tasks
+from orbit_lite._base.runtime.outcomes import run_from_thread
+from orbit_lite._base.system import PATIENCE
+from orbit_lite._base.system.sockets import take_over
 from orbit_lite.errors import OrbitError
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._addresses import bind, is_allowed
@@ -33,7 +33,7 @@ from orbit_lite.http2.http2_config import DefaultLimit
 from orbit_lite.rpc.endpoint import _shown
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
-from orbit_lite.rpc.server._driven import DrivenServer, DrivenServerCall
+from orbit_lite.rpc.server.driven import DrivenServer, DrivenServerCall
 from orbit_lite.rpc.wire.errors import ResourceExhausted, StatusReply, Unimplemented, UnknownError
 
 _SHAPES = {tuple(shape): (shape, shape.name.lower()) for shape in Cardinality}

@@ -16,12 +16,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from orbit_lite._runtime.baton import is_borrowing, lend
-from orbit_lite._runtime.blocking import HOST
-from orbit_lite._runtime.greenlets import run_loop
-from orbit_lite._runtime.internals import running_loop
-from orbit_lite._runtime.loop_hooks import reset_after_fork
-from orbit_lite.background import in_forked_child, start_thread
+from orbit_lite._base.background import in_forked_child, start_thread
+from orbit_lite._base.runtime.baton import is_borrowing, lend
+from orbit_lite._base.runtime.blocking import HOST
+from orbit_lite._base.runtime.greenlets import run_loop
+from orbit_lite._base.runtime.internals import running_loop
+from orbit_lite._base.runtime.loop_hooks import reset_after_fork
 from orbit_lite.rpc.client.handover import Waiting
 
 log = logging.getLogger("orbit_lite.grpcio")

@@ -9,9 +9,9 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from orbit_lite._runtime.host import ssl
-from orbit_lite._system import IS_PYODIDE
-from orbit_lite._system.tls import load_key
+from orbit_lite._base.runtime.host import ssl
+from orbit_lite._base.system import IS_PYODIDE
+from orbit_lite._base.system.tls import load_key
 from orbit_lite.grpcio._threads import call_back
 from orbit_lite.rpc.tls import FixedCredentials, client_context, default_trust, restrict_to_http2
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from orbit_lite._system import IS_PYODIDE
+from orbit_lite._base.system import IS_PYODIDE
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.rpc.endpoint import Endpoint, _shown
 

@@ -24,7 +24,7 @@ from functools import lru_cache
 from struct import Struct
 from typing import Any, Generic, TypeVar
 
-from orbit_lite.fast import FAST
+from orbit_lite._base.fast import FAST
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.frames import HEADERS
 from orbit_lite.http2.hpack import (

@@ -28,7 +28,7 @@ from typing import TypeAlias
 
 from hpack.table import HeaderTable
 
-from orbit_lite.http2._huffman import decode_huffman
+from orbit_lite.http2.huffman import decode_huffman
 
 Field: TypeAlias = tuple[str, str]
 Fields: TypeAlias = tuple[Field, ...]

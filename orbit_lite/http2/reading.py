@@ -9,7 +9,7 @@ become one event. That event also includes the part of an incomplete frame that 
 
 from __future__ import annotations
 
-from orbit_lite.fast import FAST
+from orbit_lite._base.fast import FAST
 from orbit_lite.http2 import frames as wire
 from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
 from orbit_lite.http2.control import CONTROL

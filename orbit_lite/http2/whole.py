@@ -16,7 +16,7 @@ from functools import lru_cache
 from struct import Struct
 from typing import Any, TypeAlias
 
-from orbit_lite.fast import FAST
+from orbit_lite._base.fast import FAST
 from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
 from orbit_lite.http2.events import Event, RequestsReceived, ResponsesReceived, Run
 from orbit_lite.http2.fields import HeaderBlock

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
-from orbit_lite._kinds import check_kind, wrong_kind
+from orbit_lite._base.kinds import check_kind, wrong_kind
 from orbit_lite.errors import ParseError
 from orbit_lite.model.identifiers import AddressableReference, TransactionId
 from orbit_lite.model.messages import Json

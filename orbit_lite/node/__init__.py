@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
-    from orbit_lite._client.client import OrbitClient as OrbitClient
-    from orbit_lite.node._local import NodeState as NodeState
+    from orbit_lite.node.client.client import OrbitClient as OrbitClient
+    from orbit_lite.node.local import NodeState as NodeState
     from orbit_lite.node.node import OrbitNode as OrbitNode
     from orbit_lite.node.parts import DrainReport as DrainReport
     from orbit_lite.node.parts import StepResult as StepResult

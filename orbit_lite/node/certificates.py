@@ -15,30 +15,30 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from orbit_lite._part import Part
-from orbit_lite._system.shell import shell_word
-from orbit_lite._text import is_loopback
+from orbit_lite._base.system.shell import shell_word
+from orbit_lite._base.text import is_loopback
+from orbit_lite.actors.store.data_dir import CLUSTER_FILE, kept_name, raft_directory
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
-from orbit_lite.node._local import LocalNode
+from orbit_lite.node.local import LocalNode
+from orbit_lite.node.part import Part
+from orbit_lite.node.security.enrolment import EnrolmentService, join
+from orbit_lite.node.security.origin import Origin
+from orbit_lite.node.security.record import INVITED, SecurityRecord
+from orbit_lite.node.security.registrar import Registrar
+from orbit_lite.node.security.session import SessionLog
+from orbit_lite.node.security.upkeep import Upkeep
 from orbit_lite.node.settings.naming import holds_state, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile
-from orbit_lite.security._origin import Origin
-from orbit_lite.security._session import SessionLog
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.cluster_file import AUTHORITY_FILE
 from orbit_lite.security.credentials import CredentialFiles
-from orbit_lite.security.enrolment import EnrolmentService, join
-from orbit_lite.security.record import INVITED, SecurityRecord
-from orbit_lite.security.registrar import Registrar
+from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import fingerprint
-from orbit_lite.security.upkeep import Upkeep
 from orbit_lite.storage import describe
-from orbit_lite.storage._data_dir import CLUSTER_FILE, kept_name, raft_directory
 
 _log = logging.getLogger("orbit_lite.security")
 
@@ -336,7 +336,7 @@ class Certificates:
 
         This writes only local files. `Registrar.found` records the result in the Raft log later.
         """
-        from orbit_lite._backup.keys import Keys, with_keys  # noqa: PLC0415  (most nodes never need it)
+        from orbit_lite.node.backup.keys import Keys, with_keys  # noqa: PLC0415  (most nodes never need it)
 
         now, realm = int(time.time()), self._config.cluster_id
         if (keys := Keys.of_node(self.file)) is None:

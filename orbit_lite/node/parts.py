@@ -14,8 +14,8 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._part import Part
 from orbit_lite.errors import OrbitError
+from orbit_lite.node.part import Part
 from orbit_lite.telemetry import Sample
 
 _log = logging.getLogger(__name__)

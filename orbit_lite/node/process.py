@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import orbit_lite
-from orbit_lite._system.processes import cores_for_shards, resident_bytes
+from orbit_lite._base.system.processes import cores_for_shards, resident_bytes
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.shards import MAX_SHARDS
 from orbit_lite.node.settings.node_config import NodeConfig

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.raft.consensus import RaftConsensus as RaftConsensus

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any
 
-from orbit_lite._runtime.futures import settle
+from orbit_lite._base.runtime.futures import settle
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.raft.core.errors import ProposalLost
 

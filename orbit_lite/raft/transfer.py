@@ -18,16 +18,16 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final, TypeVar
 
-from orbit_lite._runtime.outcomes import future_of
+from orbit_lite._base.runtime.outcomes import future_of
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, OverloadedError, ParseError, Status
 from orbit_lite.model import NodeId
-from orbit_lite.raft._meters import Meter, Meters
-from orbit_lite.raft._streams import consume_in_thread, unless_stalled
 from orbit_lite.raft.core.errors import StoreCorrupt
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.machines import as_failure_of
+from orbit_lite.raft.meters import Meter, Meters
 from orbit_lite.raft.pieces import StatePiece, close, head_of, size_of
 from orbit_lite.raft.ports import LargeStateMachine, LiteRaftTransport, RaftTransport
+from orbit_lite.raft.streams import consume_in_thread, unless_stalled
 
 _log = logging.getLogger("orbit_lite.raft")
 

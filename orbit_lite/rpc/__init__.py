@@ -2,11 +2,10 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.errors import Status as Status
-    from orbit_lite.rpc.client._open_call import open_call as open_call
     from orbit_lite.rpc.client.balance.channel import BalancedChannel as BalancedChannel
     from orbit_lite.rpc.client.balance.resolve import Address as Address
     from orbit_lite.rpc.client.blocking import BlockingChannel as BlockingChannel
@@ -14,6 +13,7 @@ if TYPE_CHECKING:
     from orbit_lite.rpc.client.blocking import Replies as Replies
     from orbit_lite.rpc.client.call import ClientCall as ClientCall
     from orbit_lite.rpc.client.channel import Channel as Channel
+    from orbit_lite.rpc.client.open_call import open_call as open_call
     from orbit_lite.rpc.client.pool import ConnectionPool as ConnectionPool
     from orbit_lite.rpc.client.pool import PoolStats as PoolStats
     from orbit_lite.rpc.client.pool_endpoint import ConnectionStats as ConnectionStats
@@ -36,14 +36,14 @@ if TYPE_CHECKING:
     from orbit_lite.rpc.rpc_config import RetryConfig as RetryConfig
     from orbit_lite.rpc.rpc_config import ServerConfig as ServerConfig
     from orbit_lite.rpc.rpc_config import TransportConfig as TransportConfig
-    from orbit_lite.rpc.server._app import ServerApp as ServerApp
-    from orbit_lite.rpc.server._calls.open_calls import OpenCall as OpenCall
-    from orbit_lite.rpc.server._threads.decorator import in_thread as in_thread
-    from orbit_lite.rpc.server._web.asgi import AsgiServer as AsgiServer
+    from orbit_lite.rpc.server.app import ServerApp as ServerApp
     from orbit_lite.rpc.server.call import ServerCall as ServerCall
     from orbit_lite.rpc.server.failures import status_of as status_of
+    from orbit_lite.rpc.server.open_calls import OpenCall as OpenCall
     from orbit_lite.rpc.server.serving import DrainResult as DrainResult
     from orbit_lite.rpc.server.serving import Server as Server
+    from orbit_lite.rpc.server.threads.decorator import in_thread as in_thread
+    from orbit_lite.rpc.server.web.asgi import AsgiServer as AsgiServer
     from orbit_lite.rpc.server.workers import Worker as Worker
     from orbit_lite.rpc.server.workers import run_workers as run_workers
     from orbit_lite.rpc.wire.details import StatusDetail as StatusDetail

@@ -1,13 +1,13 @@
 """Authentication and authorization: the cluster's certificate authority (CA), certificates, tokens and permissions.
 
-The names below load on first use, so that `bookmarks` can be imported without TLS and gRPC.
+`orbit_lite.node.security` applies them to a cluster.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.security.cluster_file import ClusterFile as ClusterFile

@@ -15,15 +15,15 @@ from typing import Final, Self
 
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import Identity, Role
-from orbit_lite.security._signing.tools import sign
 from orbit_lite.security.certificates import Pair, Subject
 from orbit_lite.security.cluster_file import ClusterFile, blocks, read_private, write_private
+from orbit_lite.security.signing.tools import sign
 from orbit_lite.security.tokens import fingerprint
 
 #: Seconds. Ten years, like the CAs of most clusters; it can be rotated at any time.
 AUTHORITY_LIFE: Final = 3650 * 86_400
 
-#: Names, IPv4 and IPv6 addresses. `_signing` tells them apart.
+#: Names, IPv4 and IPv6 addresses. `signing` tells them apart.
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?|[0-9a-fA-F:.]{2,45}", re.ASCII)
 _MOST_HOSTS: Final = 8
 #: The prefix of the common name in the certificates of a restored cluster's nodes. The id of the restore follows.

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from orbit_lite._text import ip_of
+from orbit_lite._base.text import ip_of
 
 
 @dataclass(frozen=True, slots=True)

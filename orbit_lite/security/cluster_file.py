@@ -24,13 +24,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from orbit_lite._files import as_io_error, make_directory, replacing
-from orbit_lite._system.files import mode_allows, patiently, user_id
-from orbit_lite._system.shell import shell_word
-from orbit_lite._text import decode, trim
+from orbit_lite._base.files import as_io_error, make_directory, replacing
+from orbit_lite._base.system.files import mode_allows, patiently, user_id
+from orbit_lite._base.system.shell import shell_word
+from orbit_lite._base.text import decode, trim
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import Identity
-from orbit_lite.model._formats import check_format
+from orbit_lite.model.formats import check_format
 
 #: The file in a voter's `data_dir` with the CA.
 AUTHORITY_FILE: Final = "authority.pem"

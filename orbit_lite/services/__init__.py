@@ -2,20 +2,21 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
-    from orbit_lite._admin.node import DrainOutcome as DrainOutcome
-    from orbit_lite._admin.status.client import AdminClient as AdminClient
-    from orbit_lite._admin.status.reports import ActorListing as ActorListing
-    from orbit_lite._admin.status.reports import ActorReport as ActorReport
-    from orbit_lite._admin.status.reports import DrainSummary as DrainSummary
-    from orbit_lite._admin.status.reports import NodeReport as NodeReport
-    from orbit_lite._admin.status.reports import TransactionListing as TransactionListing
     from orbit_lite.model import NodeView as NodeView
-    from orbit_lite.services.actors.connection import OrbitConnectionService as OrbitConnectionService
-    from orbit_lite.services.actors.service import ActorsService as ActorsService
-    from orbit_lite.services.actors.stream import InvocationStream as InvocationStream
+    from orbit_lite.node.admin.node import DrainOutcome as DrainOutcome
+    from orbit_lite.node.admin.status.client import AdminClient as AdminClient
+    from orbit_lite.node.admin.status.reports import ActorListing as ActorListing
+    from orbit_lite.node.admin.status.reports import ActorReport as ActorReport
+    from orbit_lite.node.admin.status.reports import DrainSummary as DrainSummary
+    from orbit_lite.node.admin.status.reports import NodeReport as NodeReport
+    from orbit_lite.node.admin.status.reports import TransactionListing as TransactionListing
+    from orbit_lite.node.services.actors.service import ActorsService as ActorsService
+    from orbit_lite.node.services.transactions.coordination import TransactionsService as TransactionsService
+    from orbit_lite.services.connection.service import OrbitConnectionService as OrbitConnectionService
+    from orbit_lite.services.connection.stream import InvocationStream as InvocationStream
     from orbit_lite.services.health import GrpcHealthService as GrpcHealthService
     from orbit_lite.services.health import HealthState as HealthState
     from orbit_lite.services.health import HealthWatch as HealthWatch
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
     from orbit_lite.services.raft.transport import GrpcRaftTransport as GrpcRaftTransport
     from orbit_lite.services.reflection import reflection_services as reflection_services
     from orbit_lite.services.reflection_client import ReflectionClient as ReflectionClient
-    from orbit_lite.services.transactions.coordination import TransactionsService as TransactionsService
     from orbit_lite.services.transactions.deliveries import BroadcastFailed as BroadcastFailed
     from orbit_lite.services.transactions.deliveries import BroadcastResult as BroadcastResult
     from orbit_lite.services.transactions.deliveries import Delivery as Delivery

@@ -2,16 +2,16 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
-    from orbit_lite._backup.file import BackupReport as BackupReport
-    from orbit_lite._backup.file import export_snapshot as export_snapshot
-    from orbit_lite._backup.file import import_snapshot as import_snapshot
-    from orbit_lite._backup.file import read_backup as read_backup
-    from orbit_lite._backup.file import restore_machines as restore_machines
-    from orbit_lite.storage._inspection import StoreReport as StoreReport
-    from orbit_lite.storage._inspection import describe as describe
+    from orbit_lite.storage.backup import BackupReport as BackupReport
+    from orbit_lite.storage.backup import export_snapshot as export_snapshot
+    from orbit_lite.storage.backup import import_snapshot as import_snapshot
+    from orbit_lite.storage.backup import read_backup as read_backup
+    from orbit_lite.storage.backup import restore_machines as restore_machines
+    from orbit_lite.storage.inspection import StoreReport as StoreReport
+    from orbit_lite.storage.inspection import describe as describe
     from orbit_lite.storage.memory import MemoryLogStore as MemoryLogStore
     from orbit_lite.storage.raft_log import SqliteLogStore as SqliteLogStore
     from orbit_lite.storage.recovery import RecoveryReport as RecoveryReport

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from orbit_lite.model import LogEntry
 from orbit_lite.raft import Stored
-from orbit_lite.storage._kept import first_loaded, read_some, unpack
 from orbit_lite.storage.changes import checksum_at
 from orbit_lite.storage.database import Database, reading
+from orbit_lite.storage.kept import first_loaded, read_some, unpack
 from orbit_lite.storage.rows import Damaged, State, load_entry
 from orbit_lite.storage.snapshots import is_whole, pieces, read
 

@@ -1,6 +1,6 @@
 """The SQLite file of a Raft store: how it is created, checked and opened, and its durable transactions.
 
-Each node has one directory. It has `raft.db` with SQLite's -wal file, `tail` with the newest writes (_tail.py), `mark`
+Each node has one directory. It has `raft.db` with SQLite's -wal file, `tail` with the newest writes (tail.py), `mark`
 with the high-water mark, which is the number of the last write (mark.py), and `lock` (files.py).
 
 **What a write costs.** Two syncs, one after the other. Every caller waits for the sync of the commit. Only the next
@@ -42,15 +42,15 @@ from pathlib import Path
 from threading import RLock
 from typing import Any, Final, NoReturn
 
-from orbit_lite._files import make_directory, put_in_place
+from orbit_lite._base.files import make_directory, put_in_place
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model._formats import check_format
+from orbit_lite.model.formats import check_format
 from orbit_lite.raft import HardState, StoreCorrupt, StoreFailed, StoreLocked
-from orbit_lite.storage._tail import Tail, read_tail
-from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import Lock, as_store_failure
 from orbit_lite.storage.mark import Mark, problem_with
 from orbit_lite.storage.rows import Damaged, EntryRow, State, StateText, checksum, dump_state, load_state
+from orbit_lite.storage.tail import Tail, read_tail
+from orbit_lite.storage.vacuum import vacuum
 
 DATABASE: Final = "raft.db"
 MARK: Final = "mark"

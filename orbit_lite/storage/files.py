@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from orbit_lite._system.files import take_lock
-from orbit_lite._system.forks import close_private, keep_private
+from orbit_lite._base.system.files import take_lock
+from orbit_lite._base.system.forks import close_private, keep_private
 from orbit_lite.errors import OrbitError
 from orbit_lite.raft import StoreFailed, StoreLocked
 

@@ -26,8 +26,8 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from orbit_lite._files import put_in_place
-from orbit_lite._system.files import BINARY, sync
+from orbit_lite._base.files import put_in_place
+from orbit_lite._base.system.files import BINARY, sync
 
 _RECORD: Final = struct.Struct(">8sQ16s8s")  # magic, number, store id, checksum of the state
 _MAGIC: Final = b"ORBMARK1"

@@ -26,11 +26,11 @@ from typing import Final
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
-from orbit_lite.raft._members.removals import SESSION_LIMIT
 from orbit_lite.raft.core.state import MOST_TERMS_AHEAD
+from orbit_lite.raft.members.removals import SESSION_LIMIT
 from orbit_lite.storage import changes, snapshots
-from orbit_lite.storage._inspection import changing, reading
 from orbit_lite.storage.database import Transaction
+from orbit_lite.storage.inspection import changing, reading
 from orbit_lite.storage.refounding import (
     begun_anew,
     last_term,

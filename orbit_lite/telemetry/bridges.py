@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from orbit_lite._runtime.internals import running_loop
+from orbit_lite._base.runtime.internals import running_loop
 from orbit_lite.telemetry.exposition import by_name, describe, series
 from orbit_lite.telemetry.metrics import Histogram, Sample
 

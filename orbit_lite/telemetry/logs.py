@@ -31,9 +31,9 @@ from pathlib import PurePath
 from types import TracebackType
 from typing import Any, TextIO
 
-from orbit_lite._text import takes_unicode
+from orbit_lite._base.text import takes_unicode
 from orbit_lite.errors import QUOTE_LIMIT, ConfigurationError, escaped, quote, without_tokens
-from orbit_lite.telemetry._secrets import REDACTED, redact_urls
+from orbit_lite.telemetry.secrets import REDACTED, redact_urls
 from orbit_lite.telemetry.tracing import present
 
 #: Fields with a fixed meaning, in the order of their output; other fields follow in the order given.

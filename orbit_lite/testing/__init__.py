@@ -16,14 +16,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
-    from orbit_lite.testing._check.checking import check_services as check_services
-    from orbit_lite.testing._scenarios.cluster import SimulatedCluster as SimulatedCluster
-    from orbit_lite.testing._scenarios.decorator import simulate as simulate
+    from orbit_lite.node.testing.cluster import MemoryCluster as MemoryCluster
+    from orbit_lite.node.testing.node import MemoryNode as MemoryNode
+    from orbit_lite.node.testing.scenarios.cluster import SimulatedCluster as SimulatedCluster
+    from orbit_lite.node.testing.scenarios.decorator import simulate as simulate
+    from orbit_lite.testing.check.checking import check_services as check_services
     from orbit_lite.testing.clock import virtual_time as virtual_time
-    from orbit_lite.testing.cluster import MemoryCluster as MemoryCluster
-    from orbit_lite.testing.node import MemoryNode as MemoryNode
 
 _lazy.offer(__name__)  # every run of pytest imports this package for its plugin

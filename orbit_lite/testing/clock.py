@@ -28,9 +28,9 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_checkable
 from unittest.mock import patch
 
-from orbit_lite._runtime.internals import next_timer, set_clock_resolution
-from orbit_lite.background import has_working_threads
-from orbit_lite.testing._threads import POLL, NewThreads
+from orbit_lite._base.background import has_working_threads
+from orbit_lite._base.runtime.internals import next_timer, set_clock_resolution
+from orbit_lite.testing.threads import POLL, NewThreads
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

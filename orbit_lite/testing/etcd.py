@@ -16,12 +16,12 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Self
 
-from orbit_lite._system import need_posix
-from orbit_lite._system.processes import wait_until_stopped
-from orbit_lite._system.signals import posix_signal
+from orbit_lite._base.system import need_posix
+from orbit_lite._base.system.processes import wait_until_stopped
+from orbit_lite._base.system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.testing._errors import ClusterFailed
-from orbit_lite.testing._ports import HOST, Reservation, reserve
+from orbit_lite.testing.errors import ClusterFailed
+from orbit_lite.testing.ports import HOST, Reservation, reserve
 
 __all__ = ["LocalEtcd", "find_etcd"]
 

@@ -11,11 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from orbit_lite._system import need_posix
-from orbit_lite._system.files import user_id
-from orbit_lite._system.signals import posix_signal
+from orbit_lite._base.system import need_posix
+from orbit_lite._base.system.files import user_id
+from orbit_lite._base.system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError, IoError
-from orbit_lite.testing._ports import reserve
+from orbit_lite.testing.ports import reserve
 
 _START = 50.0  # seconds until it must answer
 _PAUSE = 0.02  # seconds

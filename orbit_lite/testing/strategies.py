@@ -26,7 +26,7 @@ try:
     from hypothesis import strategies as st
     from hypothesis.strategies import SearchStrategy
 
-    from orbit_lite.testing._protos import Messages
+    from orbit_lite.testing.protos import Messages
 except ModuleNotFoundError as error:
     if error.name != "hypothesis":
         raise

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from orbit_lite.background import Tasks
+from orbit_lite._base.background import Tasks
 
 HOST = "127.0.0.1"
 #: Stands for each process that is no node.

@@ -16,10 +16,10 @@ from subprocess import PIPE
 from benchmarks.processes import ROOT, SideFailed, environment
 from benchmarks.relays import HOST, Relays
 from orbit_lite import OrbitClient
+from orbit_lite.actors.store.data_dir import CLUSTER_FILE
 from orbit_lite.model import NodeId
-from orbit_lite.storage._data_dir import CLUSTER_FILE
-from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.etcd import LocalEtcd
+from orbit_lite.testing.ports import reserve
 
 NODES = range(3)
 #: Seconds for a node to start, and for the cluster to agree on its members.

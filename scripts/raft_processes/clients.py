@@ -16,7 +16,7 @@ from typing import Self
 
 from betterproto.lib.google.protobuf import BytesValue
 
-from orbit_lite.background import create_task
+from orbit_lite._base.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Channel
 from orbit_lite.testing.simulation import Call, KeyValueOperation, KeyValueWorkload, Verdict, check_linearizability

@@ -17,12 +17,12 @@ from betterproto.lib.google.protobuf import BytesValue
 
 import orbit_lite
 import orbit_proto
-from orbit_lite._system.processes import OWN_GROUP, ask_to_end
-from orbit_lite._system.signals import posix_signal
+from orbit_lite._base.system.processes import OWN_GROUP, ask_to_end
+from orbit_lite._base.system.signals import posix_signal
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Channel
-from orbit_lite.testing._errors import ClusterFailed
-from orbit_lite.testing._ports import HOST, reserve
+from orbit_lite.testing.errors import ClusterFailed
+from orbit_lite.testing.ports import HOST, reserve
 from raft_processes.node import LEADERSHIPS
 from raft_processes.service import DIGEST, STATUS
 

@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from orbit_lite._system.processes import wait_for_end_of_stdin
-from orbit_lite._system.signals import TERMINATE, handling_in_loop
-from orbit_lite.background import start_thread
+from orbit_lite._base.background import start_thread
+from orbit_lite._base.system.processes import wait_for_end_of_stdin
+from orbit_lite._base.system.signals import TERMINATE, handling_in_loop
 from orbit_lite.model import NodeId
 from orbit_lite.raft import RaftConfig, RaftConsensus, StateMachine
 from orbit_lite.services import GrpcRaftTransport, start_raft_server

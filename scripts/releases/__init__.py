@@ -11,7 +11,9 @@ import subprocess
 import sys
 import tarfile
 from collections.abc import Sequence
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 
 ROOT = Path(__file__).parents[2]
 #: What each release wrote, in a folder named after its commit.
@@ -51,6 +53,12 @@ def unpack(commit: str, folder: Path, paths: Sequence[str] = ("orbit_lite", "gen
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(folder, filter="data")
     return folder
+
+
+def moved_module(now: str, before: str) -> ModuleType:
+    """Import an inner module of the running library. `before` is its path below `orbit_lite` up to 0.14.0."""
+    has_moved = Path(import_module("orbit_lite").__path__[0], "_base").is_dir()
+    return import_module(f"orbit_lite.{now if has_moved else before}")
 
 
 def python(*arguments: str) -> list[str]:

@@ -18,7 +18,7 @@ from django.conf import settings
 from django.core.management import call_command
 
 from orbit_lite import OrbitNode
-from releases import runs
+from releases import moved_module, runs
 
 IDS = Path("outbox.json")
 LETTERS = [f"letter {number}" for number in range(24)]
@@ -73,7 +73,7 @@ def make_node() -> OrbitNode:
 
 async def begin() -> None:
     """Bring each task to the place where it is recorded."""
-    table = import_module("orbit_lite.django._table").Table
+    table = moved_module("django.table", "django._table").Table
     await asyncio.to_thread(call_command, "migrate", verbosity=0)
     ids = {"postponed": (await repair.aenqueue("tap")).id}
     del globals()["repair"]  # so the node lacks this task

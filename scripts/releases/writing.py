@@ -22,7 +22,7 @@ import orbit_lite
 from orbit_lite import AddressableReference, NodeId, OrbitNode
 from orbit_lite.node import NodeConfig
 from orbit_lite.raft import RaftConfig
-from releases import ledger, python
+from releases import ledger, moved_module, python
 
 CENTURIES = 500 * 365 * 86_400
 #: So few that the log outlives some of its clients.
@@ -206,12 +206,12 @@ async def write_jobs(url: str | None = None) -> None:
 
 async def write_secret() -> None:
     """Leave `secrets`: the files of `cert create`."""
-    from orbit_lite.security import _replicas  # noqa: PLC0415  # as above
-    from orbit_lite.security.authority import Authority  # noqa: PLC0415
+    from orbit_lite.security.authority import Authority  # noqa: PLC0415  # as above
 
-    _replicas._LIFE = CENTURIES
+    replicas = moved_module("node.security.replicas", "security._replicas")
+    replicas._LIFE = CENTURIES
     Authority.found(int(time.time()), life=3 * CENTURIES).write(Path("secrets", "authority.pem"))
-    _replicas.create_files(Path("secrets"), None, ["web"], int(time.time()))
+    replicas.create_files(Path("secrets"), None, ["web"], int(time.time()))
 
 
 async def write_website() -> None:
@@ -236,8 +236,8 @@ async def write_notes() -> None:
     The project `on-disk` has its runs in `tasks.orbit`, and the project `in-database` in PostgreSQL.
     """
     from orbit_lite.node import NodeConfig  # noqa: PLC0415
-    from orbit_lite.node.settings._known_folders import remember_project  # noqa: PLC0415  # since 0.7.0
 
+    remember_project = moved_module("node.settings.known_folders", "node.settings._known_folders").remember_project
     here, url = Path.cwd(), "postgresql://orbit@db/shop"
     os.environ["XDG_STATE_HOME"] = str(here / "state")
     async with OrbitNode(node_id="one", port=0, data_dir="tasks.orbit") as node:

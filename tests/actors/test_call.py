@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.call_ids import call_ids
 from orbit_lite.actors import ActorContext, ActorSystem, actor
+from orbit_lite.actors.call import ActorCall
+from orbit_lite.actors.call_ids import call_ids
 from orbit_lite.errors import TimeoutError
 from orbit_lite.model import AddressableReference, Attempt, Json
 

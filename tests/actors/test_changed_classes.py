@@ -13,15 +13,15 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite import DurableList, Indexed, OrbitClient, OrbitError, OrbitNode, actor, workflow
-from orbit_lite._actors import state
-from orbit_lite._actors.layouts import Layout
-from orbit_lite._actors.reference import _log_doubt
-from orbit_lite._admin.data.checking import Check
-from orbit_lite._admin.data.exporting import kept_answers
-from orbit_lite._admin.data.repair import with_fields
-from orbit_lite._admin.data.saved import scan
-from orbit_lite._values.forms import Form
-from orbit_lite.converters.records import change_from_proto
+from orbit_lite.actors import state
+from orbit_lite.actors.layouts import Layout
+from orbit_lite.actors.reference import _log_doubt
+from orbit_lite.actors.values.forms import Form
+from orbit_lite.actors.wire.records import change_from_proto
+from orbit_lite.node.admin.data.checking import Check
+from orbit_lite.node.admin.data.exporting import kept_answers
+from orbit_lite.node.admin.data.repair import with_fields
+from orbit_lite.node.admin.data.saved import scan
 from orbit_lite.testing import MemoryNode
 from orbit_lite.testing.clock import run
 

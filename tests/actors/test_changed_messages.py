@@ -10,13 +10,13 @@ from dataclasses import dataclass, make_dataclass
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
-from orbit_lite._actors.calls.parameters import bind
-from orbit_lite._actors.state import StateCodec, state_type
-from orbit_lite._actors.workflows.replay.defaults import defaults_of, load_defaults
-from orbit_lite._values.changes.stamps import DATACLASS_STRUCT, on_doubt, word_for
-from orbit_lite._values.forms import form_of
-from orbit_lite._values.methods import Method
-from orbit_lite._values.record import with_stamp
+from orbit_lite.actors.calls.parameters import bind
+from orbit_lite.actors.state import StateCodec, state_type
+from orbit_lite.actors.values.changes.stamps import DATACLASS_STRUCT, on_doubt, word_for
+from orbit_lite.actors.values.forms import form_of
+from orbit_lite.actors.values.methods import Method
+from orbit_lite.actors.values.record import with_stamp
+from orbit_lite.actors.workflows.replay.defaults import defaults_of, load_defaults
 from orbit_lite.codec.generated import NullableMessage, field, message
 from orbit_lite.codec.well_known import Any, Struct
 from orbit_lite.errors import SerializationError

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import settings
 
 from orbit_lite import ActorContext, AddressableReference, Indexed, actor, read_only, workflow
-from orbit_lite._actors.queries.query import Query
-from orbit_lite._actors.subscriptions.subscription import Subscription
-from orbit_lite._actors.workflows.handle import WorkflowRun
+from orbit_lite.actors.queries.query import Query
+from orbit_lite.actors.subscriptions.subscription import Subscription
+from orbit_lite.actors.workflows.handle import WorkflowRun
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests.actors.collections.test_cost import counted_lines
 

@@ -13,7 +13,7 @@ import betterproto
 import pytest
 
 from orbit_lite import ActorContext, BlockingClient, actor, workflow
-from orbit_lite._values.changes.stamps import doubt_listeners
+from orbit_lite.actors.values.changes.stamps import doubt_listeners
 from orbit_lite.codec.generated import NullableMessage, field, message
 from orbit_lite.testing import MemoryNode
 

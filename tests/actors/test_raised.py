@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import actor
-from orbit_lite._actors.raised import read_exception, registered_class, write_exception
+from orbit_lite.actors.raised import read_exception, registered_class, write_exception
 from orbit_lite.errors import TransactionAborted
 from orbit_lite.rpc import Metadata
 from orbit_lite.testing import MemoryNode

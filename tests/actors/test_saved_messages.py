@@ -10,19 +10,19 @@ import betterproto.lib.google.protobuf as pb
 import pytest
 
 from orbit_lite import DurableDict, OrbitNode, actor
-from orbit_lite._actors.collections.discovery import declare_collections
-from orbit_lite._actors.state import StateCodec, state_type
-from orbit_lite._actors.workflows.replay.identity.data import data_digests
-from orbit_lite._admin.data.checking import Check
-from orbit_lite._admin.data.repair import with_fields
-from orbit_lite._values.changes.stamps import BLANK, on_doubt, word_for
-from orbit_lite._values.forms import form_of
-from orbit_lite._values.record import with_stamp
+from orbit_lite.actors.collections.discovery import declare_collections
+from orbit_lite.actors.state import StateCodec, state_type
+from orbit_lite.actors.values.changes.stamps import BLANK, on_doubt, word_for
+from orbit_lite.actors.values.forms import form_of
+from orbit_lite.actors.values.record import with_stamp
+from orbit_lite.actors.workflows.replay.identity.data import data_digests
 from orbit_lite.codec.generated import Message, NullableMessage, field, message
 from orbit_lite.codec.well_known import Any, FieldMask, Struct
 from orbit_lite.errors import ClusterError, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change
+from orbit_lite.node.admin.data.checking import Check
+from orbit_lite.node.admin.data.repair import with_fields
 
 
 @message("saved.Line")

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.state import StateType, state_type
-from orbit_lite._values.record import Upgrade, split_stamp
 from orbit_lite.actors import ActorSystem, actor
+from orbit_lite.actors.state import StateType, state_type
+from orbit_lite.actors.values.record import Upgrade, split_stamp
 from orbit_lite.errors import ClusterError, ConfigurationError, Executed, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_proto.orbit.shared import NodeIdProto

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.calls.routing import refuse_repeat
-from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor
+from orbit_lite.actors.calls.routing import refuse_repeat
+from orbit_lite.actors.registry import ActorRegistry
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -314,7 +314,7 @@ async def test_a_call_that_was_passed_on_too_often_is_not_found(host: Host) -> N
 async def test_two_nodes_that_each_think_the_other_hosts_an_actor_give_up(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.model._retries._NODE_RETRIES", 0)
+    monkeypatch.setattr("orbit_lite.model.retries._NODE_RETRIES", 0)
     hops: list[int] = []
 
     class Mirror:

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from orbit_lite import InvocationFailed, actor, blocking, workflow
-from orbit_lite._actors import threads
+from orbit_lite.actors import threads
 from orbit_lite.testing import MemoryCluster, MemoryNode
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]

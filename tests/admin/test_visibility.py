@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import IoError, OrbitClient, OrbitNode, actor
-from orbit_lite._admin.data.records import RecordsAdministration
-from orbit_lite._admin.status.activity import ActivityClient
+from orbit_lite.node.admin.data.records import RecordsAdministration
+from orbit_lite.node.admin.status.activity import ActivityClient
 from orbit_lite.raft import StoreFailed
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._generator import protoc
+from orbit_lite.cli.generator import protoc
 
 pytestmark = [pytest.mark.slow, pytest.mark.gate]
 

@@ -20,7 +20,7 @@ import orbit_lite
 
 STANDARD_LIBRARY = Path(os.__file__).resolve().parent
 #: They need Django, Hypothesis or cryptography, and are loaded only where somebody asks for them.
-OPTIONAL = ("orbit_lite.django.", "orbit_lite.testing", "orbit_lite.security._signing.pyca")
+OPTIONAL = ("orbit_lite.django.", "orbit_lite.testing", "orbit_lite.security.signing.pyca")
 
 
 def main() -> int:

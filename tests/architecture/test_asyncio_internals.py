@@ -1,4 +1,4 @@
-"""Only `orbit_lite/_runtime/internals.py` uses private names of asyncio, so a new Python means one file to check."""
+"""Only `_base/runtime/internals.py` uses private names of asyncio, so a new Python means one file to check."""
 
 import ast
 import re
@@ -45,7 +45,7 @@ def test_no_other_module_uses_a_private_name_of_asyncio(nodes_of):
     found = [
         f"{file}:{line} {name}"
         for path in sorted(PACKAGE.rglob("*.py"))
-        if (file := path.relative_to(PACKAGE).as_posix()) != "_runtime/internals.py"
+        if (file := path.relative_to(PACKAGE).as_posix()) != "_base/runtime/internals.py"
         for line, name in private_uses(nodes_of(path))
     ]
     assert found == []

@@ -27,9 +27,9 @@ CALLS = {"__import__", "compile", "eval", "exec"}
 # The codec's generated functions: built from checked identifiers and integers only, in one place.
 ALLOWED = {("orbit_lite/codec/compile.py", "compile"), ("orbit_lite/codec/compile.py", "exec")}
 # Only over the private pipes between a node and the workers that it has started.
-ALLOWED |= {("orbit_lite/_actors/workers/pickling.py", "pickle")}
+ALLOWED |= {("orbit_lite/actors/workers/pickling.py", "pickle")}
 # Windows ends a tree of processes only by a job object, for which Python has no module.
-ALLOWED |= {("orbit_lite/_system/children.py", "ctypes")}
+ALLOWED |= {("orbit_lite/_base/system/children.py", "ctypes")}
 
 
 def forbidden(nodes: Iterable[ast.AST]) -> Iterator[tuple[int, str]]:

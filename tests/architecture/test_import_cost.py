@@ -11,14 +11,17 @@ import pytest
 
 from benchmarks.network.first_reply import PROGRAMS, run_programs
 from orbit_lite import codec
+from orbit_lite.actors.wire import calls
 from orbit_lite.cli.demo import bank as demo_bank
-from orbit_lite.converters import actors
-from orbit_lite.services.actors import _probes
+from orbit_lite.node.services.actors import probes
 from orbit_proto.orbit import lite
 
-NEVER = ".node ._admin .storage .security.credentials ._actors.system sqlite3 h2 h11 click rich uvicorn multiprocessing"
+NEVER = (
+    ".node.node .node.settings .node.cluster .node.admin .storage .security.credentials .actors.system"
+    " sqlite3 h2 h11 click rich uvicorn multiprocessing"
+)
 NO_CLIENT = f"{NEVER} .raft .rpc.server.serving"
-NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors"
+NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model .actors .node"
 
 
 @pytest.mark.parametrize(
@@ -27,9 +30,9 @@ NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors"
         ("Channel", f"{NO_CHANNEL} .rpc.client.pool .rpc.client.retry .codec.descriptors"),
         (
             "OrbitClient",
-            f"{NO_CLIENT} ._actors.workflows.primitives ._actors.workflows.replay ._actors.calls.cell",
+            f"{NO_CLIENT} .actors.workflows.primitives .actors.workflows.replay .actors.calls.cell",
         ),
-        ("GrpcRaftTransport", f"{NEVER} ._actors ._store .directory"),
+        ("GrpcRaftTransport", f"{NEVER} .actors .node .directory"),
     ],
     ids=["Channel", "OrbitClient", "GrpcRaftTransport"],
 )
@@ -43,11 +46,12 @@ async def test_a_part_loads_no_other_part(name, forbidden):
 
 #: Beginnings of the modules that a lone node without workflows, backups or an admin page has no use for.
 UNUSED_BY_BANK = """
-_actors.workflows.execution _actors.workflows.replay _actors.workflows.primitives
-_actors.workflows.control.hosting _actors.workflows.activation.host
-_backup.archive _backup.file _backup.keys _backup.online _backup.restore _store.postgres _store.sqlite.salvage
-_admin.data.exporting _admin.data.importing _admin.data.renaming _admin.doctor
-cli django etcd directory.etcd grpcio node.shards testing _admin.page.application _admin.page.port
+actors.workflows.execution actors.workflows.replay actors.workflows.primitives
+actors.workflows.control.hosting actors.workflows.activation.host
+node.backup.archive storage.backup node.backup.keys node.backup.online node.backup.restore
+actors.store.postgres actors.store.sqlite.salvage
+node.admin.data.exporting node.admin.data.importing node.admin.data.renaming node.admin.doctor
+cli django etcd directory.etcd grpcio node.shards node.testing testing node.admin.page.application node.admin.page.port
 """
 
 
@@ -94,7 +98,7 @@ class Order:
     async def ship(self) -> list[str]:
         await self.context.step("label", str, [self.context.uuid(), self.context.now(), self.context.patched("new")])
         await self.context.wait("paid", timeout=0)
-        return sorted(name for name in sys.modules.keys() - loaded if name.startswith("orbit_lite._actors"))
+        return sorted(name for name in sys.modules.keys() - loaded if name.startswith("orbit_lite.actors"))
 async def main():
     async with MemoryNode(actors=[Order]) as node:
         loaded.update(sys.modules)
@@ -108,11 +112,11 @@ asyncio.run(main())
 @pytest.mark.parametrize(
     ("copy", "message"),
     [
-        (actors.ActorHome, lite.ActorHome("a", "b")),
-        (actors.InvokeResponse, lite.InvokeResponse("a", lite.ActorHome("b", "c"))),
-        (_probes._DescribeShardRequest, lite.DescribeShardRequest("a")),
-        (_probes.ShardDescription, lite.ShardDescription("a", {"b": "c"}, True, is_gone=True)),
-        (_probes.ShardDescription, lite.ShardDescription("a", {"b": "c"}, True, is_cut_off=True)),
+        (calls.ActorHome, lite.ActorHome("a", "b")),
+        (calls.InvokeResponse, lite.InvokeResponse("a", lite.ActorHome("b", "c"))),
+        (probes._DescribeShardRequest, lite.DescribeShardRequest("a")),
+        (probes.ShardDescription, lite.ShardDescription("a", {"b": "c"}, True, is_gone=True)),
+        (probes.ShardDescription, lite.ShardDescription("a", {"b": "c"}, True, is_cut_off=True)),
     ],
 )
 def test_the_messages_that_a_client_declares_itself_agree_with_the_schema(copy, message):

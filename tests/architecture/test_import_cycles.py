@@ -1,6 +1,6 @@
 """No module needs another one that needs it back, not even for its types, except for the pairs listed here.
 
-In `_actors` the pairs have limits, too: its folders are floors, and its circles of files are small. So are
+In `actors` the pairs have limits, too: its folders are floors, and its circles of files are small. So are
 the circles of `rpc`.
 """
 
@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 FRONT = "orbit_lite"
 
 #: The package whose folders are floors.
-ACTORS = "orbit_lite._actors"
+ACTORS = "orbit_lite.actors"
 
 #: How many files may import each other, if one of them is in `ACTORS`.
 MAX_CIRCLE = 4
@@ -31,20 +31,20 @@ Graph = dict[str, set[str]]
 
 #: Classes that refer to each other: the first module names a class of the second, under `if TYPE_CHECKING:` only.
 BACK_REFERENCES = {
-    ("_actors.calls.lifecycle", "_actors.calls.cell"),
-    ("_actors.transactions.driver", "_actors.transactions.enlistment"),
-    ("_actors.turns.writers", "_actors.turns.enlistment"),
-    ("_admin.page.application", "_admin.visibility"),
-    ("_values.classes", "_values.build"),
-    ("_values.models", "_values.build"),
+    ("actors.calls.lifecycle", "actors.calls.cell"),
+    ("actors.transactions.driver", "actors.transactions.enlistment"),
+    ("actors.turns.writers", "actors.turns.enlistment"),
+    ("node.admin.page.application", "node.admin.visibility"),
+    ("actors.values.classes", "actors.values.build"),
+    ("actors.values.models", "actors.values.build"),
     ("rpc.client.balance.member", "rpc.client.balance.group"),
     ("rpc.client.pool", "rpc.client.balance.group"),
     ("rpc.link.exchange", "rpc.link.connection"),
     ("rpc.link.stream", "rpc.link.connection"),
-    ("testing.simulation._leases.node", "testing.simulation._leases.cluster"),
+    ("node.testing.simulation.leases.node", "node.testing.simulation.leases.cluster"),
     ("testing.simulation.adversary", "testing.simulation.run"),
     ("testing.simulation.client", "testing.simulation.node"),
-    ("testing.simulation.directory.network", "testing.simulation.directory.node"),
+    ("node.testing.simulation.directory.network", "node.testing.simulation.directory.node"),
     ("testing.simulation.faults", "testing.simulation.run"),
     ("testing.simulation.invariants", "testing.simulation.node"),
     ("testing.simulation.network", "testing.simulation.node"),
@@ -179,9 +179,9 @@ def test_grpcio_uses_no_private_member_of_the_objects_of_rpc(nodes_of) -> None:
 
 
 def plant(root: Path, sources: dict[str, str]) -> dict[str, Path]:
-    """Write a library whose `_actors` has these files, and return its modules."""
+    """Write a library whose `actors` has these files, and return its modules."""
     for name, source in {"../__init__.py": "", **sources}.items():
-        path = (root / "orbit_lite" / "_actors" / name).resolve()
+        path = (root / "orbit_lite" / "actors" / name).resolve()
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(source, encoding="utf-8")
     return files_in(root.resolve())

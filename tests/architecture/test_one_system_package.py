@@ -1,4 +1,4 @@
-"""Only `orbit_lite/_system` asks which system this is, or uses what behaves differently on one.
+"""Only `orbit_lite/_base/system` asks which system this is, or uses what behaves differently on one.
 
 Names that a system lacks are found by mypy, in the session `types_elsewhere`.
 """
@@ -13,15 +13,15 @@ PACKAGE = Path(__file__).parents[2] / "orbit_lite"
 
 #: Modules that some system lacks, or whose results fit only some.
 MODULES = {"_winapi", "fcntl", "grp", "msvcrt", "pwd", "resource", "shlex", "termios", "winreg"}
-#: Members that tell the system, or that have a form in `_system` which works on all.
+#: Members that tell the system, or that have a form in `_base.system` which works on all.
 MEMBERS = re.compile(
-    r"sys\.platform|os\.(name|fsync|fdatasync|execv|replace|rename)|(orbit_lite\.)?_system\.IS_WINDOWS"
+    r"sys\.platform|os\.(name|fsync|fdatasync|execv|replace|rename)|(orbit_lite\._base\.)?system\.IS_WINDOWS"
     r"|.*\.add_signal_handler|.*loop(\(\))?\.create_server|asyncio\.start_server"
 )
 #: The modules whose members differ, so that asking for one is asking for the system.
 PROBED = {"errno", "os", "select", "signal", "socket", "subprocess", "time"}
 #: It overrides the method, for a loop of its own.
-ALLOWED = {("_runtime/internals.py", "super().add_signal_handler")}
+ALLOWED = {("_base/runtime/internals.py", "super().add_signal_handler")}
 
 
 def differences(nodes):
@@ -46,7 +46,7 @@ def test_no_other_package_knows_the_system(nodes_of):
     uses = {
         (file, text)
         for path in PACKAGE.rglob("*.py")
-        if not (file := path.relative_to(PACKAGE).as_posix()).startswith("_system/")
+        if not (file := path.relative_to(PACKAGE).as_posix()).startswith("_base/system/")
         for text in differences(nodes_of(path))
     }
     assert uses == ALLOWED
@@ -59,7 +59,7 @@ def test_no_other_package_knows_the_system(nodes_of):
         "os.name",
         "import fcntl",
         "from shlex import quote",
-        "from orbit_lite._system import IS_WINDOWS",
+        "from orbit_lite._base.system import IS_WINDOWS",
         "hasattr(os, 'fork')",
         "getattr(socket, 'AF_UNIX', None)",
         "os.fsync(1)",

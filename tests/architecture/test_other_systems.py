@@ -19,8 +19,8 @@ import pytest
 
 import orbit_lite
 from orbit_lite import OrbitNode, actor
-from orbit_lite._store.machine import RecordsMachine
-from orbit_lite._store.sqlite import tables
+from orbit_lite.actors.store.machine import RecordsMachine
+from orbit_lite.actors.store.sqlite import tables
 from orbit_lite.errors import ConfigurationError, ConnectError, IoError
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.storage import mark
@@ -163,7 +163,7 @@ def connect(*args, real=sqlite3.connect, **options):
     return connection
 
 sqlite3.connect, sqlite3.sqlite_version_info = connect, (3, 31, 1)
-from orbit_lite._store.machine import RecordsMachine
+from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_proto.orbit import lite
 
 machine = RecordsMachine()

@@ -24,15 +24,15 @@ import pytest
 from hpack import Encoder
 
 from orbit_lite import converters
-from orbit_lite._actors.raised import read_exception
-from orbit_lite._values.arguments import parse_arguments
-from orbit_lite._values.forms import form_of
+from orbit_lite.actors.raised import read_exception
+from orbit_lite.actors.values.arguments import parse_arguments
+from orbit_lite.actors.values.forms import form_of
+from orbit_lite.actors.wire.calls import read_call, read_result
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.json import from_json
 from orbit_lite.codec.text import from_text
 from orbit_lite.codec.wire import varint
-from orbit_lite.converters.actors import read_call, read_result
 from orbit_lite.converters.json_text import load_json, load_json_strictly
 from orbit_lite.converters.raft_lite import IntroductionConverter
 from orbit_lite.directory.replicated.commands import decode_command, decode_reply
@@ -46,10 +46,10 @@ from orbit_lite.http2.reading import FrameReader
 from orbit_lite.model import AddressableReference, Key, KeyKind, NodeId, StringKey
 from orbit_lite.raft.core.configurations import decode_configuration
 from orbit_lite.rpc import Endpoint
-from orbit_lite.rpc.wire._grpc_web import Base64Reader, ResponseReader, trailers_frame
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.details import decode_details
 from orbit_lite.rpc.wire.framing import MessageReader
+from orbit_lite.rpc.wire.grpc_web import Base64Reader, ResponseReader, trailers_frame
 from orbit_lite.rpc.wire.headers import read_outcome, read_request
 from orbit_lite.rpc.wire.metadata import Metadata, decode_message
 from orbit_lite.rpc.wire.timeouts import decode_timeout

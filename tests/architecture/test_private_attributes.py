@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
-NETWORK = ("rpc", "raft", "services")
+NETWORK = ("rpc", "raft", "services", "node/services")
 #: Stands for the name of an attribute that only the running program knows.
 COMPUTED = "_…"
 #: The only exception, as a file and an attribute. A blocking upload replaces the sender of a stub that it has made for
@@ -85,7 +85,7 @@ def test_a_node_plants_nothing_on_the_network_layer(nodes_of):
     private = {name for path in files_of(*NETWORK) for _, _, name in writes(nodes_of(path))} | {COMPUTED}
     found = [
         f"{path}:{line}: {name}"
-        for path in files_of("node")
+        for path in sorted({*files_of("node")} - {*files_of("node/client", "node/jobs", "node/testing")})
         for line, name in foreign_writes(nodes_of(path))
         if name in private
     ]

@@ -17,8 +17,8 @@ import orbit_lite
 #: Inner modules whose `__all__` has work to do: they pass on imported names.
 PASSING_ON = (
     "codec.generated",
-    "django._interface",
-    "rpc.client._grpclib_base",
+    "django.interface",
+    "rpc.client.grpclib_base",
 )
 PACKAGES = ["orbit_lite.errors"] + [
     f"orbit_lite.{module.name}"
@@ -71,11 +71,5 @@ def test_an_unknown_name_is_an_attribute_error() -> None:
 def test_importing_the_package_loads_only_what_finds_names() -> None:
     program = "import sys, orbit_lite; print(*(m for m in sys.modules if m.startswith(('orbit_lite.', 'betterproto'))))"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
-    finders = (
-        "_exports",
-        "_lazy",
-        "_left_out",
-        "_runtime",
-        "_runtime.grpclib_guards",
-    )
+    finders = "_base", "_base.exports", "_base.lazy", "_base.left_out", "_base.runtime", "_base.runtime.grpclib_guards"
     assert set(loaded) == {f"orbit_lite.{name}" for name in finders}

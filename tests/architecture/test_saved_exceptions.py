@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from orbit_lite._actors.saved_names import SAVED_NAMES
+from orbit_lite.actors.saved_names import SAVED_NAMES
 
 #: Prints the path of each exception class, its saved name, and the path of the class that this name reads back as.
 PROGRAM = """
@@ -15,8 +15,8 @@ import django.conf
 django.conf.settings.configure(INSTALLED_APPS=["orbit_lite.django"])
 django.setup()
 import orbit_lite
-from orbit_lite._actors.raised import read_exception, subclasses_of
-from orbit_lite._actors.saved_names import saved_name
+from orbit_lite.actors.raised import read_exception, subclasses_of
+from orbit_lite.actors.saved_names import saved_name
 
 for module in pkgutil.walk_packages(orbit_lite.__path__, "orbit_lite."):
     if not re.search(r"__main__|migrations|_path\\.|hook-", module.name):
@@ -40,7 +40,7 @@ def classes():
 
 
 def test_the_table_has_exactly_the_librarys_exceptions(classes):
-    assert classes.keys() == SAVED_NAMES.keys(), "follow the comment in orbit_lite/_actors/saved_names.py"
+    assert classes.keys() == SAVED_NAMES.keys(), "follow the comment in orbit_lite/actors/saved_names.py"
 
 
 def test_each_exception_is_saved_under_its_pinned_name_and_reads_back_as_its_class(classes):

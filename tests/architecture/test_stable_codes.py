@@ -12,8 +12,8 @@ from collections.abc import Iterator
 import pytest
 
 import orbit_lite
+from orbit_lite.cli.codes import CODES, FAMILIES
 from orbit_lite.errors import _DECLARED_IN, OrbitError
-from orbit_lite.telemetry.codes import CODES, FAMILIES
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +21,7 @@ def kinds() -> list[type[OrbitError]]:
     """Every class of error in the package."""
     for module in pkgutil.walk_packages(orbit_lite.__path__, "orbit_lite."):
         if not module.name.startswith(
-            ("orbit_lite.django.", "orbit_lite.testing.", "orbit_lite.security._signing.pyca", "orbit_lite.__main__")
+            ("orbit_lite.django.", "orbit_lite.testing.", "orbit_lite.security.signing.pyca", "orbit_lite.__main__")
         ):
             importlib.import_module(module.name)
     return [kind for kind in below(OrbitError) if kind.__module__.startswith("orbit_lite.")]

@@ -6,8 +6,8 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
 #: These choose themselves when a task starts, or run on loops with a task factory of ours.
-EXEMPT = ("background/_tasks.py", "_actors/workflows/", "testing/simulation/")
-EXEMPT += ("testing/_scenarios/", "_runtime/greenlets.py")
+EXEMPT = ("_base/background/tasks.py", "actors/workflows/", "testing/simulation/")
+EXEMPT += ("node/testing/scenarios/", "node/testing/simulation/", "_base/runtime/greenlets.py")
 
 
 def test_no_other_module_asks_asyncio_for_a_task(nodes_of):

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from orbit_lite.background import Tasks, spawn
+from orbit_lite._base.background import Tasks, spawn
 from orbit_lite.rpc import Deadline, current_deadline, deadline_scope
 
 pytestmark = pytest.mark.quick

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.backoff import Backoff, Redial
+from orbit_lite._base.backoff import Backoff, Redial
 
 pytestmark = pytest.mark.quick
 

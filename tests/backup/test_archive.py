@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_lite._backup.archive import Archive, ArchiveWriter, Batch, NotKept
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry
+from orbit_lite.node.backup.archive import Archive, ArchiveWriter, Batch, NotKept
 from orbit_lite.raft import StoreCorrupt
 from orbit_lite.storage.rows import _dump_entries
 from tests import needs

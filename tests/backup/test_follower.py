@@ -10,22 +10,22 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._admin.data.offline import export_moment
-from orbit_lite._backup import feed
-from orbit_lite._backup import follower as _follower
-from orbit_lite._backup.archive import Archive
-from orbit_lite._backup.follower import Follower
-from orbit_lite._backup.moments import open_moment
-from orbit_lite._backup.take import KeyPlace
-from orbit_lite._backup.until import Until
-from orbit_lite.cli._telling import Meter
 from orbit_lite.cli.demo.bank import Account
+from orbit_lite.cli.telling import Meter
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
+from orbit_lite.node.admin.data.offline import export_moment
+from orbit_lite.node.backup import feed
+from orbit_lite.node.backup import follower as _follower
+from orbit_lite.node.backup.archive import Archive
+from orbit_lite.node.backup.follower import Follower
+from orbit_lite.node.backup.moments import open_moment
+from orbit_lite.node.backup.take import KeyPlace
+from orbit_lite.node.backup.until import Until
+from orbit_lite.node.security.clusters import credentials_of
+from orbit_lite.node.services.remote import Remote
 from orbit_lite.raft import RaftConfig, StoreCorrupt, StoreLocked
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.rpc import Channel
-from orbit_lite.security.clusters import credentials_of
-from orbit_lite.services._remote import Remote
 
 pytestmark = pytest.mark.quick
 

@@ -6,11 +6,11 @@ import tempfile
 
 import pytest
 
-from orbit_lite._backup import keys as _keys
-from orbit_lite._backup.keys import Keys
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.security._signing import tools as signing
+from orbit_lite.node.backup import keys as _keys
+from orbit_lite.node.backup.keys import Keys
 from orbit_lite.security.authority import Authority
+from orbit_lite.security.signing import tools as signing
 
 pytestmark = pytest.mark.skipif(not signing.can_sign(), reason="needs openssl or cryptography")
 

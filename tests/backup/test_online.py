@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._backup.online import backup
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
+from orbit_lite.node.backup.online import backup
 from orbit_lite.raft import NotLeader, RaftConfig
 from orbit_lite.storage import read_backup
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import OrbitNode, actor
-from orbit_lite._admin.data.standstill import _retry_command
 from orbit_lite.model import AddressableReference, KeyKind
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.node.admin.data.standstill import _retry_command
+from orbit_lite.security.signing.tools import can_sign
 
 
 @dataclass

@@ -12,10 +12,10 @@ from click.testing import CliRunner
 
 from orbit_lite.cli.places import DEFAULT_ENDPOINT, Place, endpoint_option, place_of
 from orbit_lite.model import Identity, Role
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.node.security.clusters import remember
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.clusters import remember
+from orbit_lite.security.signing.tools import can_sign
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
@@ -28,7 +28,7 @@ def listening(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> set[str]:
     """The addresses at which somebody listens."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     found: set[str] = set()
-    monkeypatch.setattr("orbit_lite.security.bookmarks.listens", found.__contains__)
+    monkeypatch.setattr("orbit_lite.node.security.bookmarks.listens", found.__contains__)
     return found
 
 

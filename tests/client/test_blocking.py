@@ -37,7 +37,7 @@ from orbit_lite import (
     read_only,
     workflow,
 )
-from orbit_lite.rpc.client._loop_thread import LoopThread
+from orbit_lite.rpc.client.loop_thread import LoopThread
 from tests import needs
 
 pytestmark = pytest.mark.quick

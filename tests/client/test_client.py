@@ -10,11 +10,10 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.calls.routing import refuse_repeat
-from orbit_lite._client.nodes import Failover
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.actors import actor
-from orbit_lite.backoff import Backoff
-from orbit_lite.converters.actors import home_field, write_result
+from orbit_lite.actors.calls.routing import refuse_repeat
+from orbit_lite.actors.wire.calls import home_field, write_result
 from orbit_lite.errors import (
     ConfigurationError,
     ConnectError,
@@ -28,6 +27,8 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import Attempt, InvocationRequest, JsonText, NodeId
 from orbit_lite.node import OrbitClient, OrbitNode
+from orbit_lite.node.client.nodes import Failover
+from orbit_lite.node.services.actors.shards import ShardsService
 from orbit_lite.rpc import (
     Address,
     BreakerConfig,
@@ -40,7 +41,6 @@ from orbit_lite.rpc import (
     deadline_scope,
 )
 from orbit_lite.services import ActorsService, OrbitConnectionService
-from orbit_lite.services.actors.shards import ShardsService
 
 pytestmark = pytest.mark.quick
 
@@ -293,7 +293,7 @@ async def test_another_node_at_the_address_of_a_home_gets_no_call(start: Any, ca
 async def test_a_home_that_could_not_be_met_is_forgotten_until_it_is_named_again(
     start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite._client.nodes._MEETINGS", 0)
+    monkeypatch.setattr("orbit_lite.node.client.nodes._MEETINGS", 0)
     entrance, home = await start("entrance"), await start("home")
     entrance.home = home
     async with OrbitClient(entrance.url) as client:
@@ -526,7 +526,7 @@ async def test_the_pool_forgets_the_ports_of_replaced_shards_and_nodes(
             await asyncio.sleep(0.005)
 
     monkeypatch.setattr("orbit_lite.rpc.client.pool.LINGER", 0.0)
-    monkeypatch.setattr("orbit_lite._client.sharded_peer.PROBE_INTERVAL", 0.0)
+    monkeypatch.setattr("orbit_lite.node.client.sharded_peer.PROBE_INTERVAL", 0.0)
     entrance, home = await start("entrance"), await start("home")
     entrance.home, home.home = home, Node("home/shard-1")
     home.home.url = "http://127.0.0.1:1"

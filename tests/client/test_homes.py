@@ -6,10 +6,10 @@ from math import inf
 
 import pytest
 
-from orbit_lite._client import homes as client_homes
-from orbit_lite._client.homes import KnownHomes, Way
 from orbit_lite.directory import Placement
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.node.client import homes as client_homes
+from orbit_lite.node.client.homes import KnownHomes, Way
 from orbit_lite.rpc import Endpoint
 
 KEY = "Account:a"

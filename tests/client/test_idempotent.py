@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from orbit_lite._client.idempotent import Idempotent
+from orbit_lite.node.client.idempotent import Idempotent
 from orbit_lite.rpc import RetryConfig, Unavailable
 
 PATH = "/Account/get"

@@ -9,9 +9,9 @@ import pytest
 
 from orbit_lite.errors import ConnectError
 from orbit_lite.node import OrbitClient
+from orbit_lite.node.services.actors.shards import ShardsService
 from orbit_lite.rpc import ConnectionPool, Server, TransportConfig
 from orbit_lite.rpc.link import keepalive
-from orbit_lite.services.actors.shards import ShardsService
 from orbit_proto.orbit import lite
 from tests.client.test_client import Node
 

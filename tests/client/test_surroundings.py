@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from orbit_lite import BlockingClient, OrbitClient, OrbitNode, actor
-from orbit_lite._client import surroundings
 from orbit_lite.errors import ConnectError
+from orbit_lite.node.client import surroundings
 from orbit_lite.rpc import Unauthenticated
 
 

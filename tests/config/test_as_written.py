@@ -12,25 +12,25 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import ConfigurationError, OrbitClient, OrbitError, OrbitNode, ParseError
-from orbit_lite._demo.rows import read_sheet
-from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.credentials import read_password
-from orbit_lite._text import meant_by
-from orbit_lite.cli._backup.shared import read_passphrase
-from orbit_lite.cli._develop.call import read_data
+from orbit_lite._base.text import meant_by
+from orbit_lite.actors.store.data_dir import KeptName, keep_name
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.actors.store.postgres.credentials import read_password
+from orbit_lite.cli.backup.shared import read_passphrase
+from orbit_lite.cli.demo.rows import read_sheet
+from orbit_lite.cli.develop.call import read_data
 from orbit_lite.cli.main import main
 from orbit_lite.config import DURATION, SIZE
 from orbit_lite.etcd import EtcdConfig
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, load_config
+from orbit_lite.node.security.bearer import TokenFile
+from orbit_lite.node.security.clusters import credentials_of
 from orbit_lite.node.settings.loading import SETTINGS
 from orbit_lite.node.settings.naming import identified
 from orbit_lite.rpc.client.balance.service_config import read_service_config
-from orbit_lite.security._signing.tools import can_sign
-from orbit_lite.security.bearer import TokenFile
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.clusters import credentials_of
-from orbit_lite.storage._data_dir import KeptName, keep_name
+from orbit_lite.security.signing.tools import can_sign
 
 WAYS_TO_SAVE = {
     "mark": lambda text: text.encode("utf-8-sig"),

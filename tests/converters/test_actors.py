@@ -7,9 +7,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite import codec
-from orbit_lite.codec.plan import plan_of
-from orbit_lite.converters import actors
-from orbit_lite.converters.actors import (
+from orbit_lite.actors.wire import calls
+from orbit_lite.actors.wire.calls import (
     home_field,
     read_call,
     read_result,
@@ -18,6 +17,7 @@ from orbit_lite.converters.actors import (
     write_call,
     write_result,
 )
+from orbit_lite.codec.plan import plan_of
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import AddressableReference, Attempt, Int32Key, InvocationRequest, NodeId
 from orbit_lite.testing import strategies
@@ -110,7 +110,7 @@ def test_the_two_ways_to_read_a_result_agree(data: bytes) -> None:
 
     fast = outcome()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(actors, "FAST", False)
+        patch.setattr(calls, "FAST", False)
         assert outcome() == fast
 
 
@@ -127,7 +127,7 @@ def test_text_without_a_utf8_form_is_refused() -> None:
 
 def test_the_reader_has_the_fields_of_the_schema() -> None:
     """`_Call` equals InvokeRequest, but reads one field as bytes."""
-    fields = {field.name: (field.number, field.oneof) for field in plan_of(actors._Call).fields}
+    fields = {field.name: (field.number, field.oneof) for field in plan_of(calls._Call).fields}
     assert fields == {field.name: (field.number, field.oneof) for field in plan_of(InvokeRequest).fields}
 
 
@@ -151,7 +151,7 @@ def test_the_two_ways_to_read_a_call_agree(rest: bytes, known: bytes) -> None:
     read_call(KNOWN)
     data = known + rest
     try:
-        expected = actors._read_any(data)
+        expected = calls._read_any(data)
     except SerializationError:
         with pytest.raises(SerializationError):
             read_call(data)
@@ -162,7 +162,7 @@ def test_the_two_ways_to_read_a_call_agree(rest: bytes, known: bytes) -> None:
 @needs.fast_paths
 def test_a_call_that_was_passed_on_once_is_known_too(monkeypatch: pytest.MonkeyPatch) -> None:
     read_call(KNOWN)
-    monkeypatch.delattr(actors, "_read_any")
+    monkeypatch.delattr(calls, "_read_any")
     assert read_call(with_forwards(KNOWN, 1))[1] == 1
     assert read_call(with_forwards(write_call(AddressableReference.of("A", "k"), "m", "[]", "id"), 1))[1] == 1
 
@@ -173,12 +173,12 @@ def test_a_call_of_an_actor_with_a_number_is_known_too(key: int | Int32Key) -> N
     reference = AddressableReference.of("Counter", key)
     data = write_call(reference, "add", "[1]", "id")
     read_call(data)
-    assert actors.read_short(data) == (reference, "add", b"[1]", "id", 0)
+    assert calls.read_short(data) == (reference, "add", b"[1]", "id", 0)
 
 
 def test_the_table_of_known_calls_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(actors, "_REMEMBERED", 3)
+    monkeypatch.setattr(calls, "_REMEMBERED", 3)
     for key in range(20):
         read_call(write_call(AddressableReference.of("A", f"k{key}"), "m", "[]"))
     read_call(write_call(AddressableReference.of("A", "k" * 1000), "m", "[]"))
-    assert len(actors._KNOWN) <= 3
+    assert len(calls._KNOWN) <= 3

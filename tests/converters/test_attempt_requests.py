@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.converters.participation import ClientRequests
+from orbit_lite.actors.wire.participation import ClientRequests
 from orbit_proto.orbit import lite
 
 NUMBER = st.integers(0, 2**64 - 1)

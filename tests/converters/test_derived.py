@@ -16,14 +16,15 @@ from hypothesis import strategies as st
 
 import orbit_lite
 from orbit_lite import codec
-from orbit_lite._actors.queries.query import Condition
-from orbit_lite.converters import VoteResponseConverter, _questions
-from orbit_lite.converters._derived import Converter, Field, Pairing
-from orbit_lite.converters._forms import quoted
+from orbit_lite.actors.queries.query import Condition
+from orbit_lite.actors.wire import questions
+from orbit_lite.converters import VoteResponseConverter
+from orbit_lite.converters.derived import Converter, Field, Pairing
+from orbit_lite.converters.forms import quoted
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, Resolution, StringKey, VoteResponse
-from orbit_lite.model._rows import Question
 from orbit_lite.model.records import Change
+from orbit_lite.model.rows import Question
 from orbit_lite.raft import SnapshotMeta
 from orbit_lite.telemetry import Sample
 from orbit_lite.testing import strategies
@@ -92,7 +93,7 @@ def test_a_value_comes_back_with_all_its_fields(converter, kind, data):
 
 @given(values_of(Question))
 def test_a_question_comes_back_with_all_its_fields(question):
-    assert _questions.question_from_proto(sent(_questions.question_to_proto(question))) == question
+    assert questions.question_from_proto(sent(questions.question_to_proto(question))) == question
 
 
 @pytest.mark.parametrize(
@@ -129,5 +130,5 @@ def test_a_program_may_still_subclass_a_converter():
 
 
 def test_a_converter_finds_those_of_its_fields_in_a_process_that_has_not_imported_them():
-    program = "from orbit_lite._admin.status.reports import NodeViewConverter; NodeViewConverter._pairing()"
+    program = "from orbit_lite.node.admin.status.reports import NodeViewConverter; NodeViewConverter._pairing()"
     subprocess.run([sys.executable, "-c", program], check=True)

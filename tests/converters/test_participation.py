@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import codec
-from orbit_lite.converters.participation import (
+from orbit_lite.actors.wire.participation import (
     OutcomeConverter,
     TrailConverter,
     TransactedCallConverter,
@@ -17,9 +17,9 @@ from orbit_lite.converters.participation import (
 )
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import Attempt, InvocationRequest, Outcome
-from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.participation import Held, Tentative, Trail, TransactionContext, Wait
 from orbit_lite.model.records import Change
+from orbit_lite.model.rows import IndexKey, SpaceChange
 from orbit_lite.testing import strategies
 from orbit_proto.orbit import lite
 

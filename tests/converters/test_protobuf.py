@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from orbit_lite import OrbitNode, actor
-from orbit_lite.converters.protobuf import ProtobufCodec
+from orbit_lite.actors.values.messages.protobuf import ProtobufCodec
 from orbit_lite.errors import InvocationFailed, SerializationError
 from orbit_proto.orbit.shared import NodeIdProto
 

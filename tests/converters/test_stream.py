@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from orbit_lite._base.fast import FAST
 from orbit_lite.converters import MessageConverter
-from orbit_lite.converters._stream import read_request, read_response, with_id, write_content, write_route
+from orbit_lite.converters.stream import read_request, read_response, with_id, write_content, write_route
 from orbit_lite.errors import SerializationError
-from orbit_lite.fast import FAST
 from orbit_lite.model import (
     AddressableReference,
     Int32Key,

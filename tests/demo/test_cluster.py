@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._demo.cluster import Cluster, NodeProcess
+from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import ClusterError, IoError
 
 Program = Callable[[str], None]

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._demo.money import MAX_CENTS, format_cents, parse_cents
+from orbit_lite.cli.demo.money import MAX_CENTS, format_cents, parse_cents
 from orbit_lite.errors import ParseError
 
 pytestmark = pytest.mark.quick

@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._demo.rows import NAME_LIMIT, NOTE_LIMIT, Rejection, Sheet, Transfer, read_sheet
-from orbit_lite._text import trim
+from orbit_lite._base.text import trim
+from orbit_lite.cli.demo.rows import NAME_LIMIT, NOTE_LIMIT, Rejection, Sheet, Transfer, read_sheet
 from orbit_lite.errors import ParseError
 
 pytestmark = pytest.mark.quick

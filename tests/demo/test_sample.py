@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from orbit_lite._demo.rows import read_sheet
-from orbit_lite._demo.sample import ROWS, make_sample
+from orbit_lite.cli.demo.rows import read_sheet
+from orbit_lite.cli.demo.sample import ROWS, make_sample
 
 
 def test_the_sample_has_some_thousand_transfers_and_one_row_for_each_way_to_be_bad() -> None:

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from orbit_lite.background import create_task
+from orbit_lite._base.background import create_task
 from orbit_lite.directory.questions import Questions
 from orbit_lite.errors import DrainingError, NodeNotFound
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import AuthenticationError, ConnectError, Executed, OrbitError
 from orbit_lite.etcd import Etcd, credentials
 from orbit_lite.etcd.credentials import TOKEN_TTL, lifetime

@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.etcd import Etcd, LeaseExpired, failover
 from orbit_lite.etcd.cursor import has_watch_fixes

@@ -7,12 +7,12 @@ from contextlib import AsyncExitStack
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite._demo.cluster import Cluster
-from orbit_lite._demo.rows import read_sheet
-from orbit_lite._demo.sample import make_sample
 from orbit_lite.cli.demo.bank import Account
+from orbit_lite.cli.demo.cluster import Cluster
 from orbit_lite.cli.demo.play import Limits, Traffic, _count, _each
 from orbit_lite.cli.demo.progress import Progress
+from orbit_lite.cli.demo.rows import read_sheet
+from orbit_lite.cli.demo.sample import make_sample
 from relay import Relay
 
 ROUND_TRIP = 0.08

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._demo.cluster import Cluster
-from orbit_lite._demo.rows import read_sheet
-from orbit_lite._demo.sample import make_sample
+from orbit_lite.cli.demo.cluster import Cluster
 from orbit_lite.cli.demo.play import Limits, play
 from orbit_lite.cli.demo.progress import Progress
 from orbit_lite.cli.demo.report import Report
+from orbit_lite.cli.demo.rows import read_sheet
+from orbit_lite.cli.demo.sample import make_sample
 from tests import needs
 
 pytestmark = [pytest.mark.crash, needs.linux]

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from orbit_lite._generator import protoc
+from orbit_lite.cli.generator import protoc
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.codec.plan import CLASSES

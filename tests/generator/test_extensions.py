@@ -9,7 +9,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, timestamp_pb2, wrap
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._generator.modules import files_of
+from orbit_lite.cli.generator.modules import files_of
 from orbit_lite.codec import DecodeError, EncodeError, decode, encode
 
 pytestmark = pytest.mark.pypy

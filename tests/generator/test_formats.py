@@ -15,12 +15,12 @@ from hypothesis import Phase, find, given, settings
 from hypothesis import strategies as st
 from hypothesis.vendor.pretty import pretty
 
+from orbit_lite.actors.values.messages.protobuf import ProtobufCodec
 from orbit_lite.codec import EncodeError, decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.extensions import options_of
 from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.codec.text import from_text, to_text
-from orbit_lite.converters.protobuf import ProtobufCodec
 from orbit_lite.errors import ParseError
 from orbit_lite.rpc import Server
 from orbit_lite.rpc.wire.details import StatusDetail, decoded

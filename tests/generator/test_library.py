@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 
-from orbit_lite._generator import library, protoc
-from orbit_lite._generator.modules import DESCRIPTORS, files_of
+from orbit_lite.cli.generator import library, protoc
+from orbit_lite.cli.generator.modules import DESCRIPTORS, files_of
 from orbit_lite.codec import EncodeError, decode, encode, encoder_of
 from orbit_lite.codec.descriptors import DescriptorPool, FileSet
 from orbit_lite.codec.plan import CLASSES

@@ -11,7 +11,7 @@ from betterproto.lib.google.protobuf import Empty, Timestamp
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from orbit_lite._generator import names
+from orbit_lite.cli.generator import names
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.rpc import Channel, Server
 

@@ -186,7 +186,7 @@ def test_an_import_loads_nothing_for_options(made):
         f"import {made.folder.name}.shop.v1\n"
         "print(*(name for name in sys.modules if name.endswith(('.rules', 'codec.extensions'))))\n"
         f"import {made.folder.name}.rules\n"
-        "print(*(name for name in sys.modules if name.endswith('extensions._options')))"
+        "print(*(name for name in sys.modules if name.endswith('extensions.options')))"
     )
     assert run(program, made.folder.parent) == []
 

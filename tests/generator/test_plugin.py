@@ -10,7 +10,7 @@ from pathlib import Path
 import betterproto.lib.google.protobuf as pb
 import pytest
 
-from orbit_lite._generator import plugin, protoc
+from orbit_lite.cli.generator import plugin, protoc
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import FileSet
 from orbit_lite.codec.json import from_json

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._generator import protoc
+from orbit_lite.cli.generator import protoc
 from orbit_lite.errors import ParseError
 
 pytest.importorskip("grpc_tools")

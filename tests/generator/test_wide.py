@@ -7,7 +7,7 @@ import sys
 import betterproto
 import pytest
 
-from orbit_lite.codec import DecodeError, EncodeError, _parts, decode, encode
+from orbit_lite.codec import DecodeError, EncodeError, decode, encode, parts
 from orbit_lite.codec.compile import Codec, codec_of
 from orbit_lite.codec.text import from_text, to_text
 from orbit_lite.codec.wire import split_fields
@@ -102,7 +102,7 @@ def test_parts_give_the_messages_and_the_errors_of_one_function(made, monkeypatc
     inputs = [spoiled(data, dice) for _ in range(500)]
     in_parts = [outcome(cls, data) for data in inputs]
     assert 100 < sum(isinstance(found, str) for found in in_parts) < 400
-    monkeypatch.setattr(_parts, "_MOST_IN_ONE", 10_000)
+    monkeypatch.setattr(parts, "_MOST_IN_ONE", 10_000)
     monkeypatch.setattr(cls, "_orbit_codec", Codec(cls), raising=False)
     assert [outcome(cls, data) for data in inputs] == in_parts
 

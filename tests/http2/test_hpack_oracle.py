@@ -10,8 +10,8 @@ from hpack.table import HeaderTable
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite.http2._huffman import decode_huffman
 from orbit_lite.http2.hpack import HpackFault, Reader, ReadTable, Writer, WriteTable
+from orbit_lite.http2.huffman import decode_huffman
 
 pytestmark = pytest.mark.pypy
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.node import NodeConfig, OrbitNode
-from orbit_lite.node._local import NodeState
+from orbit_lite.node.local import NodeState
 from orbit_lite.rpc import Channel
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig

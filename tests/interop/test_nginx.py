@@ -175,7 +175,7 @@ async def test_the_guide_serves_and_calls_with_mutual_tls(nginx, reserve_port, t
 async def test_a_draining_raft_leader_finishes_its_write_although_nginx_dials_for_each_call(
     tmp_path, reserve_port, monkeypatch
 ):
-    monkeypatch.setattr("orbit_lite.raft._departure._LIMIT", PATIENCE)  # for a busy machine
+    monkeypatch.setattr("orbit_lite.raft.departure._LIMIT", PATIENCE)  # for a busy machine
     ports, proxies = {NodeId(name): reserve_port() for name in "abc"}, {}
     with ExitStack() as stack:
         for name, port in ports.items():

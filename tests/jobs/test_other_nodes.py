@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import AddressableNotFound, InvocationFailed, Jobs, actor
-from orbit_lite._actors.call import current_call
-from orbit_lite._actors.patience import Patience, Tries
+from orbit_lite.actors.call import current_call
+from orbit_lite.actors.patience import Patience, Tries
 from orbit_lite.errors import ConnectError, ConnectionLost, DrainingError, TransactionInDoubt
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 

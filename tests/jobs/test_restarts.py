@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
-from orbit_lite._client import nodes
 from orbit_lite.errors import ConnectError
+from orbit_lite.node.client import nodes
 from tests import needs
 
 TASKS = """
@@ -35,7 +35,7 @@ def export() -> str:
 WEB = """
 import logging, os, sys
 from orbit_lite import BlockingClient
-from orbit_lite._client import surroundings
+from orbit_lite.node.client import surroundings
 from tasks import export, send
 
 surroundings.DEFAULT = sys.argv[2]

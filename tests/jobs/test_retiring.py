@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import Jobs, Queue, actor, workflow
-from orbit_lite._actors.workflows.activation.inbox import Inbox
+from orbit_lite.actors.workflows.activation.inbox import Inbox
 from orbit_lite.errors import AddressableNotFound, WorkflowCancelled
 from orbit_lite.testing import MemoryNode, virtual_time
 
@@ -117,7 +117,7 @@ async def test_an_actor_keeps_its_state_when_its_runs_expire_without_its_class()
 
 @virtual_time
 async def test_blocked_runs_name_the_missing_job_and_go_on_once_it_is_terminated(monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.workflows.declaring._KEEP", HOUR)
+    monkeypatch.setattr("orbit_lite.actors.workflows.declaring._KEEP", HOUR)
     async with MemoryNode(actors=ALL) as node:
         runs = [await digest.launch(DAY), await digest.launch(1), await digest.using(after="1d").launch(1)]
         await asyncio.sleep(1)

@@ -150,7 +150,7 @@ def test_the_workers_of_all_shards_launch_jobs(port):
 BESIDE_A_BACKLOG = """
 import asyncio
 from orbit_lite import OrbitNode, OverloadedError
-from orbit_lite._actors.workflows.activation.intake import Intake
+from orbit_lite.actors.workflows.activation.intake import Intake
 
 async def refuse(intake, call):
     raise OverloadedError("a long backlog")

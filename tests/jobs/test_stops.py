@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite import AddressableNotFound, InvocationFailed, Jobs, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors import ActorConfig
-from orbit_lite.services.actors import _restarts
+from orbit_lite.node.services.actors import restarts
 from tests import needs
 
 pytestmark = pytest.mark.real_loop
@@ -127,7 +127,7 @@ async def test_launches_and_steps_wait_while_the_only_host_restarts(make_node):
 
 @pytest.mark.parametrize("make_node", ["raft"], indirect=True)
 async def test_a_launch_fails_once_its_host_has_stayed_away(make_node, monkeypatch):
-    monkeypatch.setattr(_restarts, "_RESTART", 0.5)
+    monkeypatch.setattr(restarts, "_RESTART", 0.5)
     async with make_node(0) as web:
         async with make_node(1, Printer) as host:
             await until_acquainted(web, host)

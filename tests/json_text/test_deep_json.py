@@ -7,19 +7,19 @@ import betterproto
 import betterproto.lib.google.protobuf as pb
 import pytest
 
-from orbit_lite._backup.archive import Archive
-from orbit_lite._backup.keys import Keys
-from orbit_lite._json_text import parse_json
-from orbit_lite.cli._data.invoke import argument
+from orbit_lite._base.json_text import parse_json
+from orbit_lite.actors.store.data_dir import NAME_FILE, kept_name
+from orbit_lite.cli.data.invoke import argument
 from orbit_lite.cli.main import main
 from orbit_lite.codec import EncodeError, Message
 from orbit_lite.codec.generated import field, message
 from orbit_lite.codec.well_known import Struct
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.model.json import parse_strictly
+from orbit_lite.node.backup.archive import Archive
+from orbit_lite.node.backup.keys import Keys
+from orbit_lite.node.security.origin import ORIGIN_FILE, Origin
 from orbit_lite.raft import StoreCorrupt
-from orbit_lite.security._origin import ORIGIN_FILE, Origin
-from orbit_lite.storage._data_dir import NAME_FILE, kept_name
 from tests.codec import test_descriptors as descriptors
 
 LEVELS = 100_000

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite._json_text import compact_writer
+from orbit_lite._base.json_text import compact_writer
 from tests import needs
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]

@@ -1,8 +1,8 @@
 """Two threads can use any two public names for the first time at once.
 
 Python locks a submodule before it imports the submodule's package. If the package's `__init__` imports submodules, too,
-two threads can each hold the lock that the other needs. So a package offers its names by `_lazy`, or else all modules
-outside of it import the package itself first.
+two threads can each hold the lock that the other needs. So a package offers its names by `_base.lazy`, or else all
+modules outside of it import the package itself first.
 """
 
 import re
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import orbit_lite
-from orbit_lite._exports import EXPORTS
+from orbit_lite._base.exports import EXPORTS
 
 ROOT = Path(orbit_lite.__file__).parent
 #: An import that runs with its module.

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, OrbitNode, actor
 from orbit_lite.model import AddressableReference, Int32Key, NoKey
-from orbit_lite.model._labels import actor_label, text_label
+from orbit_lite.model.labels import actor_label, text_label
 
 
 @pytest.mark.parametrize(

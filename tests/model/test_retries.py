@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import errors
-from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite._base.backoff import FAILOVER, Backoff
 from orbit_lite.errors import Executed, Status
 from orbit_lite.model import Attempt
-from orbit_lite.model._retries import GIVEN_UP, SCHEDULED_ATTEMPTS, Caller, Retries, scheduled_pause
 from orbit_lite.model.records import ANSWERS_KEPT
+from orbit_lite.model.retries import GIVEN_UP, SCHEDULED_ATTEMPTS, Caller, Retries, scheduled_pause
 
 REFUSED = errors.ConnectError("refused")
 LOST = errors.ConnectionLost("lost", executed=Executed.MAYBE)

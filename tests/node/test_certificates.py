@@ -12,26 +12,26 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, actor
-from orbit_lite._backup.past import Past
-from orbit_lite._text import is_loopback
+from orbit_lite._base.text import is_loopback
 from orbit_lite.cli.main import main
 from orbit_lite.errors import AuthenticationError, ConfigurationError, ConnectError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
+from orbit_lite.node.backup.past import Past
 from orbit_lite.node.certificates import Certificates, Standing, standing_of
 from orbit_lite.node.cluster.consensus import NodeConsensus
+from orbit_lite.node.security.clusters import credentials_of
+from orbit_lite.node.security.enrolment import EnrolmentClient, join
+from orbit_lite.node.security.record import INVITED, MACHINE
 from orbit_lite.node.settings.values import Contact
 from orbit_lite.raft import ProposalLost
 from orbit_lite.raft.requests import Requests
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterCredentials
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.clusters import credentials_of
-from orbit_lite.security.enrolment import EnrolmentClient, join
-from orbit_lite.security.record import INVITED, MACHINE
 from orbit_lite.security.security_config import SecurityConfig
+from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 from orbit_proto.orbit.lite import GetStatusRequest, NodeAdminStub
 

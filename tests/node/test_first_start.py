@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.signing.tools import can_sign
 
 
 @pytest.mark.slow

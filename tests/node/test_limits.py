@@ -13,10 +13,10 @@ import pytest
 import pytest_asyncio
 
 from orbit_lite import ActorContext, DurableDict, OrbitClient, OrbitNode, TransportConfig, actor
-from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.actors import ActorAccess
+from orbit_lite.actors.model import limits
+from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.errors import Executed, OrbitError, TransactionAborted
-from orbit_lite.model import _limits
 from orbit_lite.rpc import Channel, ServerConfig
 from orbit_lite.rpc.wire.errors import CODE_METADATA, rpc_error
 from orbit_proto.orbit import lite
@@ -217,8 +217,8 @@ async def test_each_row_has_a_test() -> None:
 async def test_a_limit_is_as_the_table_says(ways: list[Any], what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     limit = TABLE[what][0]
     if what in LOWERED:
-        assert getattr(_limits, LOWERED[what]) == limit
-        monkeypatch.setattr(_limits, LOWERED[what], limit := 2_500_000 if limit > MB else 5)
+        assert getattr(limits, LOWERED[what]) == limit
+        monkeypatch.setattr(limits, LOWERED[what], limit := 2_500_000 if limit > MB else 5)
     for way in ways:
         await PROBES[what](way, limit)
         await check_refused(what, PROBES[what](way, limit + 1), way, limit)
@@ -258,7 +258,7 @@ async def test_arguments_are_limited_where_they_are_sent(ways: list[Any]) -> Non
 
 async def test_a_retry_gets_a_result_that_is_kept_and_never_runs_again(ways: list[Any]) -> None:
     limit, kind, executed = TABLE["result that is kept"]
-    assert limit == _limits.LARGEST_ENTRY
+    assert limit == limits.LARGEST_ENTRY
     before = await call(ways[0], "changes")
     for size in (limit - 200, limit):
         assert len(await raw(ways[0], "give", f"[{size}]", call_id=str(size))) == size + 2

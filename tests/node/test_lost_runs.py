@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
-from orbit_lite._actors.workflows.activation.recoveries import dormant_time
+from orbit_lite.actors.workflows.activation.recoveries import dormant_time
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.shards import shard_id, shard_of
 from tests import needs

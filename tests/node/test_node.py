@@ -14,7 +14,6 @@ from typing import Any, Protocol
 
 import pytest
 
-from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.converters import MessageConverter
 from orbit_lite.directory.replicated.machine import DirectoryMachine
@@ -29,10 +28,11 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, InvocationRequest, Message, NodeId, NodeStatus
 from orbit_lite.node import NodeConfig, NodeState, OrbitClient, OrbitNode
+from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.node.settings.loading import Reload
 from orbit_lite.rpc import Channel, FailedPrecondition, TransportConfig
 from orbit_lite.services import AdminClient, HealthClient, NodeReport, ServingStatus
-from orbit_lite.services.actors.stream import OPEN_STREAM
+from orbit_lite.services.connection.stream import OPEN_STREAM
 from orbit_lite.telemetry import configure_logging
 from orbit_proto.orbit.shared import MessageProto
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from orbit_lite._part import Part
 from orbit_lite.errors import IoError
+from orbit_lite.node.part import Part
 from orbit_lite.node.parts import Parts
 from orbit_lite.raft import StoreFailed
 from orbit_lite.rpc import DrainResult

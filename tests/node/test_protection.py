@@ -15,12 +15,13 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
-from orbit_lite._admin.status.reports import Announcement
+from orbit_lite.actors.wire.calls import read_result, write_call
 from orbit_lite.cli.main import main
-from orbit_lite.converters.actors import read_result, write_call
 from orbit_lite.errors import AuthenticationError, ClusterError, ConfigurationError, ConnectError, OrbitError
 from orbit_lite.model import AddressableReference, Identity, NodeId, NodeInfo
-from orbit_lite.node._local import NodeState
+from orbit_lite.node.admin.status.reports import Announcement
+from orbit_lite.node.local import NodeState
+from orbit_lite.node.services.actors.peer import ActorPeer
 from orbit_lite.raft.trust import introduce
 from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, current_call
 from orbit_lite.security.authority import Authority
@@ -28,7 +29,6 @@ from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.permissions import METHODS
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient
-from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.services.raft.admission import Claim, ask_to_join
 from orbit_lite.telemetry.families import HELP

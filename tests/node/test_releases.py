@@ -7,14 +7,14 @@ from dataclasses import replace
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._admin.status.administration import Administration
-from orbit_lite._admin.status.reports import NodeReport
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus, NodeView
-from orbit_lite.model._formats import LAST_RELEASE, STEPS_TAG
-from orbit_lite.node import _releases
-from orbit_lite.node._local import NodeState
-from orbit_lite.node._releases import ReleaseCheck, problem_with
+from orbit_lite.model.formats import LAST_RELEASE, STEPS_TAG
+from orbit_lite.node import releases as _releases
+from orbit_lite.node.admin.status.administration import Administration
+from orbit_lite.node.admin.status.reports import NodeReport
+from orbit_lite.node.local import NodeState
+from orbit_lite.node.releases import ReleaseCheck, problem_with
 from orbit_lite.rpc import Server
 
 ADVICE = "stop all nodes, upgrade them all"

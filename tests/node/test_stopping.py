@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
-from orbit_lite._actors import system as driver
+from orbit_lite.actors import system as driver
 from orbit_lite.errors import ConfigurationError, ConnectError, DrainingError, OrbitError
 from orbit_lite.node import hosting
 from orbit_lite.rpc import Cardinality, Channel

@@ -9,8 +9,8 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, TransactionAborted, actor
-from orbit_lite._actors.transactions import locks
-from orbit_lite._actors.turns.scope import current_scope
+from orbit_lite.actors.transactions import locks
+from orbit_lite.actors.turns.scope import current_scope
 from orbit_lite.errors import Executed, ParseError
 
 

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.signing.tools import can_sign
 
 uvloop = pytest.importorskip("uvloop")
 

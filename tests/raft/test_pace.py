@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite.raft import ProposalLost, RaftConfig
-from orbit_lite.raft.core._pace import Pace
+from orbit_lite.raft.core.pace import Pace
 from tests.raft.test_consensus_faults import NAMES, Ledger, in_virtual_time
 
 

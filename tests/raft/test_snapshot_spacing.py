@@ -7,10 +7,10 @@ import pytest
 
 from orbit_lite.model import AppendEntriesRequest
 from orbit_lite.raft import RaftConfig, RaftConsensus, replica
-from orbit_lite.raft._members import retention
 from orbit_lite.raft.core import node as core_module
+from orbit_lite.raft.members import retention
 from orbit_lite.services import GrpcRaftTransport
-from orbit_lite.storage import MemoryLogStore, SqliteLogStore, _kept, changes
+from orbit_lite.storage import MemoryLogStore, SqliteLogStore, changes, kept
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.raft.conftest import configuration, snapshot_meta
@@ -149,7 +149,7 @@ async def test_a_member_that_replays_a_long_log_takes_new_entries(monkeypatch):
 @virtual_time
 async def test_a_long_log_leaves_the_disk_in_steps_so_that_writes_go_on(tmp_path, monkeypatch):
     monkeypatch.setattr(retention, "_MAX_DROPPED_AT_ONCE", 10_000)
-    monkeypatch.setattr(_kept, "_MAX_DROPPED_ENTRIES", 20)
+    monkeypatch.setattr(kept, "_MAX_DROPPED_ENTRIES", 20)
     dropped = []
     drop_before = changes.drop_before
 

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from orbit_lite.errors import ConnectionLost, ParseError
-from orbit_lite.raft._streams import consume_in_thread
+from orbit_lite.raft.streams import consume_in_thread
 
 
 async def test_a_slow_thread_holds_the_pieces_back_and_ends_before_a_cancelled_call():

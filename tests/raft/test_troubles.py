@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus
-from orbit_lite.raft._members import founding
+from orbit_lite.raft.members import founding
 from orbit_lite.rpc import Server, Unauthenticated
 from orbit_lite.services import raft_services
 from orbit_lite.storage import MemoryLogStore

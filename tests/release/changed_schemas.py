@@ -14,7 +14,6 @@ from pathlib import Path
 
 import orbit_lite
 from orbit_lite import ActorContext, DurableDict, OrbitError, OrbitNode, actor, workflow
-from orbit_lite._values.changes.stamps import doubt_listeners
 from orbit_lite.codec.json import from_json
 
 sys.path.insert(0, os.getcwd())
@@ -179,6 +178,8 @@ async def read(node):
     for name, places in outcomes.items():
         for place in ("call", *RUNS):
             places[place] = await read_work(node, name, place, (name, place) in problems)
+    from orbit_lite.actors.values.changes.stamps import doubt_listeners  # a release only saves
+
     doubts = []
     doubt_listeners.append(doubts.append)
     for name, places in outcomes.items():

@@ -8,7 +8,7 @@ import pytest
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
 from orbit_lite.cli.main import main
 from orbit_lite.errors import CommitRefused, ConfigurationError
-from orbit_lite.model._formats import RELEASED
+from orbit_lite.model.formats import RELEASED
 from orbit_lite.raft import RaftConfig
 from releases.bank import Account, Pages
 from releases.diary import Diary

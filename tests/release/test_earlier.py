@@ -16,14 +16,14 @@ from decimal import Decimal
 import pytest
 
 from orbit_lite import NodeId, OrbitClient, OrbitNode
-from orbit_lite._admin.data.exporting import salvaged_chunks
-from orbit_lite._admin.data.offline import in_data_dir
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.directory.etcd.keys import OWNERS, Entry
 from orbit_lite.etcd import Etcd
-from orbit_lite.model._rows import ScanActors
+from orbit_lite.model.rows import ScanActors
 from orbit_lite.node import NodeConfig
+from orbit_lite.node.admin.data.exporting import salvaged_chunks
+from orbit_lite.node.admin.data.offline import in_data_dir
 from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot
 from record_version import SCHEMA
@@ -137,7 +137,7 @@ async def test_actors_go_on_from_the_backup_and_the_keys_of_a_release(commit, fi
 KILLED = """
 import asyncio, os, sys
 from orbit_lite import OrbitNode
-from orbit_lite._store.sqlite.tables import SqliteTables
+from orbit_lite.actors.store.sqlite.tables import SqliteTables
 from releases.diary import Diary
 
 def write_head(tables, head, write=SqliteTables._write_head):

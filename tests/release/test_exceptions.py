@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from orbit_lite._actors.queries.search import InDoubt  # noqa: F401  # a node loads it with its first query
-from orbit_lite._actors.raised import read_exception, write_exception
-from orbit_lite._actors.workflows.execution import attempt  # noqa: F401  # and this with its first run
+from orbit_lite.actors.queries.search import InDoubt  # noqa: F401  # a node loads it with its first query
+from orbit_lite.actors.raised import read_exception, write_exception
+from orbit_lite.actors.workflows.execution import attempt  # noqa: F401  # and this with its first run
 from orbit_lite.codec.json import JsonError  # noqa: F401  # only loaded classes are found
 from orbit_lite.node import OrbitNode  # noqa: F401  # it loads the others
 

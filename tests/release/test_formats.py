@@ -11,20 +11,20 @@ from hashlib import blake2b
 import pytest
 
 from orbit_lite import NodeId, OrbitNode
-from orbit_lite._actors.layouts import LAYOUTS
-from orbit_lite._store.machine import RecordsMachine
-from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite.actors.layouts import LAYOUTS
+from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.converters.commands import load_command
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import LiteCommand, LogEntry
+from orbit_lite.node.security.record import SecurityRecord
 from orbit_lite.raft import Configuration, SnapshotMeta
 from orbit_lite.raft.machines import Machines
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.record import SecurityRecord
 from orbit_lite.storage import SqliteLogStore, read_backup, rows
 from orbit_lite.testing.etcd import find_etcd
+from orbit_lite.transactions.machine import DecisionMachine
 from record_version import record_etcd, record_postgres, run
 from releases import EARLIER, RELEASES
 

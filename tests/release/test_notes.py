@@ -4,7 +4,7 @@ import pytest
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.settings._known_folders import check_project
+from orbit_lite.node.settings.known_folders import check_project
 from releases import RELEASES
 
 pytestmark = pytest.mark.pypy

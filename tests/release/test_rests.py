@@ -6,7 +6,7 @@ import time
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._actors.scheduled.crashes import Crashes
+from orbit_lite.actors.scheduled.crashes import Crashes
 from releases import RELEASES
 from releases.fuse import Fuse
 

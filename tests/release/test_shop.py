@@ -18,7 +18,7 @@ from orbit_lite import (
     WorkflowCancelled,
 )
 from orbit_lite.converters.commands import load_command
-from orbit_lite.storage._tail import read_tail
+from orbit_lite.storage.tail import read_tail
 from orbit_lite.testing.postgres import find_postgres
 from record_version import SCHEMA
 from releases import RELEASES, VERSIONS, runs

@@ -7,26 +7,26 @@ from pathlib import Path
 import pytest
 
 import orbit_lite
-from orbit_lite._actors.subscriptions.events import _VERSION as EVENTS
-from orbit_lite._actors.subscriptions.events import _VERSION as RUNS
-from orbit_lite._admin.data.lines import _VERSION as EXPORT
-from orbit_lite._backup.archive import _VERSION as ARCHIVE
-from orbit_lite._backup.file import _VERSION as BACKUP
-from orbit_lite._backup.keys import _FORMAT as KEYS
-from orbit_lite._backup.machine import _FORMAT as RESTORES
-from orbit_lite._store.postgres.schema import VERSION as SCHEMA
-from orbit_lite._store.sqlite.tables import VERSION as RECORDS
-from orbit_lite._two_phase.machine import _FORMAT as DECISIONS
-from orbit_lite.converters.records import ENTRY_VERSION
+from orbit_lite.actors.store.data_dir import _FORMAT as IDENTITY
+from orbit_lite.actors.store.postgres.schema import VERSION as SCHEMA
+from orbit_lite.actors.store.sqlite.tables import VERSION as RECORDS
+from orbit_lite.actors.subscriptions.events import _VERSION as EVENTS
+from orbit_lite.actors.subscriptions.events import _VERSION as RUNS
+from orbit_lite.actors.wire.records import ENTRY_VERSION
 from orbit_lite.directory.etcd.keys import _FORMAT as ETCD
 from orbit_lite.directory.replicated.machine import _FORMAT as DIRECTORY
-from orbit_lite.model._formats import LAST_RELEASE, RELEASED, STEPS_VERSION
+from orbit_lite.model.formats import LAST_RELEASE, RELEASED, STEPS_VERSION
+from orbit_lite.node.admin.data.lines import _VERSION as EXPORT
+from orbit_lite.node.backup.archive import _VERSION as ARCHIVE
+from orbit_lite.node.backup.keys import _FORMAT as KEYS
+from orbit_lite.node.backup.machine import _FORMAT as RESTORES
+from orbit_lite.node.security.origin import _FORMAT as ORIGIN
+from orbit_lite.node.security.record import _FORMAT as CERTIFICATES
 from orbit_lite.raft.machines import _FORMAT as SNAPSHOT
-from orbit_lite.security._origin import _FORMAT as ORIGIN
 from orbit_lite.security.cluster_file import _FORMAT as CLUSTER_FILE
-from orbit_lite.security.record import _FORMAT as CERTIFICATES
-from orbit_lite.storage._data_dir import _FORMAT as IDENTITY
+from orbit_lite.storage.backup import _VERSION as BACKUP
 from orbit_lite.storage.database import VERSION as LOG
+from orbit_lite.transactions.machine import _FORMAT as DECISIONS
 from releases import VERSIONS
 
 CONSTANTS = {

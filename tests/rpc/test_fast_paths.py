@@ -18,10 +18,10 @@ from typing import Any
 
 from grpclib.const import Cardinality, Handler
 
-from orbit_lite.converters.actors import read_call, write_call
+from orbit_lite._base.fast import FAST
+from orbit_lite.actors.wire.calls import read_call, write_call
 from orbit_lite.converters.commands import RaftCommandConverter
 from orbit_lite.errors import NetworkError, OrbitError
-from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, LiteCommand
 from orbit_lite.rpc import Channel, Server, ServerConfig, TransportConfig, current_call, current_deadline
 from orbit_proto.orbit.shared import (
@@ -182,14 +182,14 @@ def test_calls_mean_the_same_on_the_fast_paths_and_on_the_plain_ones() -> None:
 
 
 def test_every_module_with_a_fast_path_is_listed() -> None:
-    """orbit_lite/fast.py lists them with their plain paths."""
+    """orbit_lite/_base/fast.py lists them with their plain paths."""
     listed = set(
-        re.findall(r"`([a-z0-9_]+(?:\.[a-z0-9_]+)*)`", (ROOT / "orbit_lite/fast.py").read_text(encoding="utf-8"))
+        re.findall(r"`([a-z0-9_]+(?:\.[a-z0-9_]+)*)`", (ROOT / "orbit_lite/_base/fast.py").read_text(encoding="utf-8"))
     )
     using = {
         ".".join(path.relative_to(ROOT / "orbit_lite").with_suffix("").parts)
         for path in (ROOT / "orbit_lite").rglob("*.py")
-        if "orbit_lite.fast import" in path.read_text(encoding="utf-8")
+        if "orbit_lite._base.fast import" in path.read_text(encoding="utf-8")
     }
     assert using <= listed
 

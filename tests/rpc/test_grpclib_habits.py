@@ -18,7 +18,7 @@ from grpclib.const import Cardinality
 from grpclib.exceptions import StreamTerminatedError
 
 from orbit_lite import rpc
-from orbit_lite._actors.raised import read_exception, write_exception
+from orbit_lite.actors.raised import read_exception, write_exception
 from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthStub
 from tests.rpc.conftest import PATH, Service

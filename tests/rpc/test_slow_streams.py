@@ -12,7 +12,7 @@ from grpclib.const import Cardinality, Handler
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from orbit_lite._runtime import finalizers
+from orbit_lite._base.runtime import finalizers
 from orbit_lite.errors import Executed
 from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import Channel, ConnectionPool, ResourceExhausted, Server, ServerConfig, TransportConfig

@@ -4,12 +4,12 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from orbit_lite._runner.descriptors import descriptors_of
-from orbit_lite._runner.loading import import_names, make_app
+from orbit_lite.cli.runner.loading import import_names, make_app
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import Server, ServerApp
 from orbit_lite.services import GrpcHealthService
+from orbit_lite.services.app.descriptors import descriptors_of
 
 SERVICE = GrpcHealthService()
 

@@ -16,7 +16,7 @@ import pytest
 from grpclib.events import RecvRequest, listen
 
 from orbit_lite import Channel, NodeId, OrbitError, RaftApp, RaftConfig, ServingStatus
-from orbit_lite._runner.loading import make_app
+from orbit_lite.cli.runner.loading import make_app
 from orbit_lite.errors import ConfigurationError, InternalError, Status
 from orbit_lite.rpc import Server, ServerApp, ServerConfig
 from orbit_lite.services import GrpcHealthService, HealthClient, RaftAdminClient, ReflectionClient

@@ -241,7 +241,7 @@ def test_without_flags_it_serves_health_and_reflection_and_loads_nothing_durable
     assert main(["call", url, "till.Till/Do", "-d", '{"text": "modules"}']) == 0
     packages = set(re.findall(r"orbit_lite\.(\w+)", capsys.readouterr().out))
     assert "rpc" in packages
-    assert not packages & {"node", "actors", "_actors", "_admin", "_client", "_store", "directory", "raft"}
+    assert not packages & {"node", "actors", "directory", "raft"}
 
 
 def test_the_users_health_service_is_kept_and_reflection_can_be_turned_off(run):
@@ -448,7 +448,7 @@ pool.submit(int).result()
 @pytest.mark.slow
 def test_a_spawned_worker_ends_its_process_pool_and_runs_atexit(run, tmp_path):
     (tmp_path / "till.py").write_text(PROGRAM + ENDING, "utf-8")
-    program = "import orbit_lite._system.processes as p; p.START_METHOD = 'spawn'; import orbit_lite.__main__"
+    program = "import orbit_lite._base.system.processes as p; p.START_METHOD = 'spawn'; import orbit_lite.__main__"
     command = run("till:Till", "--workers", 1, launcher=("-c", program)).ready()
     command.terminate()
     assert command.communicate(timeout=PATIENCE)[0] == "atexit\n"
@@ -510,7 +510,7 @@ def test_a_killed_worker_is_replaced_until_none_serves_and_none_can_start(run, t
 
 @pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=pytest.mark.slow)])
 def test_the_http_port_allows_an_origin_and_has_the_metrics_of_all_workers(run, method):
-    program = f"import orbit_lite._system.processes as p; p.START_METHOD = {method!r}; import orbit_lite.__main__"
+    program = f"import orbit_lite._base.system.processes as p; p.START_METHOD = {method!r}; import orbit_lite.__main__"
     command = run("till:Till", "-H", 0, "--origin", "https://shop.example", *WORKERS, launcher=("-c", program)).ready()
     assert command.http("/till.Till/Do", "x")[1]["access-control-allow-origin"] == "https://shop.example"
     for _ in range(9):

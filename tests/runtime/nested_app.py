@@ -20,7 +20,7 @@ if WHEN == "first":
     nest_asyncio.apply()
 
 from orbit_lite import ActorContext, BlockingClient, OrbitClient, OrbitNode, actor, workflow  # noqa: E402
-from orbit_lite._actors.call import current_call  # noqa: E402
+from orbit_lite.actors.call import current_call  # noqa: E402
 from orbit_lite.grpcio import aio  # noqa: E402
 from orbit_lite.rpc import Channel, ConnectionPool, Server  # noqa: E402
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub  # noqa: E402

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from orbit_lite._runtime.baton import in_place_of, is_borrowing, lend
+from orbit_lite._base.runtime.baton import in_place_of, is_borrowing, lend
 from tests import needs
 
 pytestmark = needs.fast_paths

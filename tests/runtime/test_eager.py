@@ -8,9 +8,9 @@ from functools import partial, wraps
 
 import pytest
 
-from orbit_lite._runtime.eager import may_start_now, start_now
-from orbit_lite._runtime.futures import Batched, settle
-from orbit_lite.fast import FAST
+from orbit_lite._base.fast import FAST
+from orbit_lite._base.runtime.eager import may_start_now, start_now
+from orbit_lite._base.runtime.futures import Batched, settle
 
 variable = contextvars.ContextVar("variable")
 

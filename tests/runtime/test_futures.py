@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from orbit_lite._runtime.futures import Batched, settle, tell, when_done
+from orbit_lite._base.runtime.futures import Batched, settle, tell, when_done
 
 
 async def test_each_listener_is_told_once_even_if_one_raises_or_comes_late():

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode, Server, actor
+from orbit_lite.node.security.enrolment import join
 from orbit_lite.security import JoinToken
-from orbit_lite.security.enrolment import join
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckResponse
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(find_spec("gevent") is None, reason="gevent is not installed")]

@@ -88,10 +88,10 @@ def test_the_hook_for_pyinstaller_has_the_files_and_the_modules_that_load_by_nam
     imports, datas = set(), []
     api = SimpleNamespace(add_imports=lambda *names: imports.update(names), add_datas=datas.extend)
     runpy.run_path(f"{folder}/hook-orbit_lite.py")["hook"](api)
-    modules = {f"orbit_lite.{name}" for name in ("node.node", "_backup.online", "cli._node.serve", "raft.consensus")}
+    modules = {f"orbit_lite.{name}" for name in ("node.node", "node.backup.online", "cli.node.serve", "raft.consensus")}
     assert modules <= imports
     files = {Path(place, Path(file).name).as_posix() for file, place in datas}
-    assert {"orbit_lite/_admin/page/static/index.html", "orbit_proto/descriptors.binpb"} <= files
+    assert {"orbit_lite/node/admin/page/static/index.html", "orbit_proto/descriptors.binpb"} <= files
 
 
 @pytest.mark.parametrize("allowed", [0, 3])

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import Channel, Server
-from orbit_lite._runtime.nesting import may_nest
+from orbit_lite._base.runtime.nesting import may_nest
 from orbit_lite.services import GrpcHealthService
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 

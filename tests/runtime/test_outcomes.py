@@ -7,7 +7,7 @@ import gc
 import pytest
 
 from orbit_lite import ConnectError
-from orbit_lite._runtime.outcomes import future_of, gather, run_from_thread
+from orbit_lite._base.runtime.outcomes import future_of, gather, run_from_thread
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite._runtime.pauses import compile_early, limit_pauses
+from orbit_lite._base.runtime.pauses import compile_early, limit_pauses
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot replace a process")
 SETTING = "PYPY_GC_INCREMENT_STEP"
@@ -41,7 +41,9 @@ def test_a_setting_of_the_user_stays(started: list[tuple[list[str], str]], monke
 @pytest.mark.skipif(sys.implementation.name != "pypy", reason="only PyPy has a nursery")
 @pytest.mark.parametrize(("given", "size"), [({}, "16.0MB"), ({"PYPY_GC_NURSERY": "2MB"}, "2.0MB")])
 def test_the_nursery_is_large_unless_the_user_has_set_it(given: dict[str, str], size: str) -> None:
-    code = "from orbit_lite._runtime.pauses import *; import gc; limit_pauses(); print(gc.get_stats().nursery_size)"
+    code = (
+        "from orbit_lite._base.runtime.pauses import *; import gc; limit_pauses(); print(gc.get_stats().nursery_size)"
+    )
     others = {name: value for name, value in os.environ.items() if not name.startswith("PYPY_GC")}
     assert subprocess.check_output([sys.executable, "-c", code], env=others | given, text=True).strip() == size
 

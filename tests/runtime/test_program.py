@@ -13,7 +13,7 @@ MAIN = """\
 import os, sys
 sys.path.append(os.path.join(sys.path[0], "site-packages"))
 import library, settings, shop
-from orbit_lite._runtime.program import program_digest
+from orbit_lite._base.runtime.program import program_digest
 first = program_digest(shop.Order)
 import later
 assert program_digest(shop.Order) == first

@@ -56,7 +56,7 @@ async def test_an_error_while_accepting_a_connection_is_logged(monkeypatch, capl
     def fail(*_, **__):
         raise MemoryError("no room for a connection")
 
-    monkeypatch.setattr("orbit_lite.rpc.server._connections.ServerConnection", fail)
+    monkeypatch.setattr("orbit_lite.rpc.server.connections.ServerConnection", fail)
     async with Server([]) as server:
         await server.start("127.0.0.1", 0)
         async with Channel("127.0.0.1", server.port) as channel:
@@ -66,7 +66,7 @@ async def test_an_error_while_accepting_a_connection_is_logged(monkeypatch, capl
 
 
 async def test_a_rare_command_whose_code_is_gone_asks_for_a_restart(monkeypatch):
-    monkeypatch.setitem(sys.modules, "orbit_lite._admin.data.exporting", None)
+    monkeypatch.setitem(sys.modules, "orbit_lite.node.admin.data.exporting", None)
     async with OrbitNode(port=0) as node:
         with pytest.raises(OrbitError, match="so restart it"):
             await anext(lite.DataStub(node.pool.channel(node.url)).export(lite.ExportRequest()))

@@ -6,12 +6,12 @@ import sys
 PROGRAM = """
 import asyncio, sys
 name, sys.implementation.name = sys.implementation.name, "other"
-import orbit_lite.fast
+import orbit_lite._base.fast
 sys.implementation.name = name
 del asyncio._enter_task, asyncio._leave_task
 
-from orbit_lite._runtime.wakeup import Wakeup
-from orbit_lite._values.purity import is_pure
+from orbit_lite._base.runtime.wakeup import Wakeup
+from orbit_lite.actors.values.purity import is_pure
 from orbit_lite.rpc import Channel, Server
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from orbit_lite._runtime.wakeup import Wakeup, fire_all
+from orbit_lite._base.runtime.wakeup import Wakeup, fire_all
 from tests import needs
 
 pytestmark = pytest.mark.quick

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from orbit_lite._runtime import program
+from orbit_lite._base.runtime import program
 
 SHOP = """
 import asyncio, os

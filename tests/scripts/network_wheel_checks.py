@@ -14,7 +14,7 @@ from importlib import metadata
 from pathlib import Path
 
 import orbit_lite
-from orbit_lite.testing._ports import reserve
+from orbit_lite.testing.ports import reserve
 
 README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 
@@ -46,7 +46,7 @@ def check_examples():
         "from orbit_lite import node",
         "from orbit_lite.node.node import OrbitNode",
         "from orbit_lite.services import ActorsService",
-        "from orbit_lite.services.actors import peers",
+        "from orbit_lite.node.services.actors import peers",
         "from orbit_lite.testing import MemoryNode",
     ):
         try:
@@ -64,7 +64,8 @@ def check_with_pytest():
         Path(folder, "test_readme.py").write_text(tests, encoding="utf-8")
         assert "2 passed" in subprocess.check_output([sys.executable, "-m", "pytest", "-q"], cwd=folder, text=True)
     for found in (orbit_lite.__spec__, *pkgutil.walk_packages(orbit_lite.__path__, "orbit_lite.")):
-        if not found.name.endswith((".__main__", ".pyca")):  # a program, and the user of the extra `security`
+        # A program, the user of the extra `security`, and the users of uvicorn.
+        if not found.name.endswith((".__main__", ".pyca", ".server.http1.connection", ".server.http1.port")):
             module = importlib.import_module(found.name)
             inspect.getmembers(module)
             for name in getattr(module, "__all__", ()):

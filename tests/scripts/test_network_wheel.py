@@ -1,15 +1,18 @@
 """The wheel of the network layer, as a file. The sessions `network_wheel` and `network` install it."""
 
+import ast
 import shutil
 import subprocess
 import sys
+from itertools import chain
 from zipfile import ZipFile
 
 import pytest
 from packaging.metadata import Metadata
+from packaging.requirements import Requirement
 
 import orbit_lite
-from network_wheel import ROOT, build
+from network_wheel import PROJECT, ROOT, build
 
 pytestmark = pytest.mark.slow
 
@@ -38,19 +41,31 @@ def test_the_same_source_gives_the_same_bytes_with_only_the_standard_library(whe
     assert wheel.name == f"orbit_lite-{orbit_lite.__version__}+network-py3-none-any.whl"
 
 
-def test_it_requires_only_what_it_imports(wheel):
+def imported_packages(source):
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            yield from (alias.name.partition(".")[0] for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and not node.level:
+            yield node.module.partition(".")[0]
+
+
+def test_it_requires_what_it_imports_except_for_the_port_that_only_the_full_library_opens(wheel):
     with ZipFile(wheel) as archive:
         about = Metadata.from_email(archive.read(f"orbit_lite-{orbit_lite.__version__}+network.dist-info/METADATA"))
+        names = [name for name in archive.namelist() if name.endswith(".py") and "rpc/server/http1/" not in name]
+        imported = {package for name in names for package in imported_packages(archive.read(name))}
+    offered = chain(PROJECT["dependencies"], *PROJECT["optional-dependencies"].values())
+    assert {found.name for found in about.requires_dist} == imported & {Requirement(text).name for text in offered}
     required = {requirement.name for requirement in about.requires_dist if requirement.marker is None}
     assert required == {"betterproto", "grpclib", "h11", "hpack", "multidict"}
 
 
 def test_the_contract_names_an_import_that_leaves_the_layer(copy):
     pytest.importorskip("importlinter", reason="import-linter's graph is a compiled extension, not to be had on PyPy")
-    (copy / "orbit_lite/services/health.py").write_text("import orbit_lite.services.actors.peers\n")
+    (copy / "orbit_lite/services/health.py").write_text("import orbit_lite.node.services.actors.peers\n")
     program = "from importlinter.cli import lint_imports_command; lint_imports_command()"
     done = subprocess.run(
         [sys.executable, "-c", program, "--contract=network"], cwd=copy, capture_output=True, text=True
     )
     assert done.returncode == 1
-    assert "orbit_lite.services.health imports orbit_lite.services.actors.peers" in done.stdout
+    assert "orbit_lite.services.health -> orbit_lite.node.services.actors.peers" in done.stdout

@@ -23,14 +23,14 @@ from orbit_lite.model import (
     TransactionMessage,
     TransactionOperation,
 )
+from orbit_lite.node.security.clusters import credentials_of
+from orbit_lite.node.security.enrolment import join
+from orbit_lite.node.security.record import Invite, encode
 from orbit_lite.rpc import Channel
 from orbit_lite.security import JoinToken
-from orbit_lite.security._signing.tools import can_sign
-from orbit_lite.security.clusters import credentials_of
-from orbit_lite.security.enrolment import join
 from orbit_lite.security.permissions import Rule
-from orbit_lite.security.record import Invite, encode
 from orbit_lite.security.security_config import SecurityConfig
+from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageRequest, TransactionServiceStub
 
@@ -100,7 +100,7 @@ async def test_a_stream_does_not_outlive_the_last_certificate_of_its_client(
         stream = HealthStub(shop).watch(HealthCheckRequest("liveness"))
         await anext(stream)
         later = time.time() + 100 * 86_400
-        monkeypatch.setattr("orbit_lite.security._protection.time", SimpleNamespace(time=lambda: later))
+        monkeypatch.setattr("orbit_lite.node.security.protection.time", SimpleNamespace(time=lambda: later))
         await node.protection.look()
         with pytest.raises(OrbitError):
             await anext(stream)

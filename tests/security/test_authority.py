@@ -13,10 +13,10 @@ import pytest
 
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.model import Identity, Role
-from orbit_lite.security._signing import tools as signing
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.signing import tools as signing
 from tests import needs
 
 pytestmark = pytest.mark.quick

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Identity, Role
-from orbit_lite.security.bearer import TokenFile
+from orbit_lite.node.security.bearer import TokenFile
 
 ONE, OTHER = "k3Xw" * 6, "9fQe" * 6
 

@@ -14,9 +14,9 @@ from orbit_lite.cli.main import main
 from orbit_lite.errors import AddressableNotFound
 from orbit_lite.model import Identity, Role
 from orbit_lite.node import OrbitNode
+from orbit_lite.node.security.clusters import find, known, nearby, remember
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.clusters import find, known, nearby, remember
 
 NOW = 1_800_000_000
 
@@ -77,7 +77,7 @@ def test_the_file_of_a_removed_node_is_forgotten(tmp_path: Path) -> None:
 
 
 async def test_a_node_without_certificates_may_have_the_address_by_now(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("orbit_lite.security.clusters._PATIENCE", 60.0)
+    monkeypatch.setattr("orbit_lite.node.security.clusters._PATIENCE", 60.0)
     async with OrbitNode(port=0) as node:
         remember(cluster(tmp_path / "one.pem", node.url.replace("http", "https")))
         assert await asyncio.to_thread(find, node.url) is None
@@ -89,7 +89,7 @@ async def test_a_node_without_certificates_may_have_the_address_by_now(tmp_path:
     ids=["slow", "hangs up", "alert of TLS", "plain text"],
 )
 async def test_only_an_answer_in_plain_text_shows_that_a_node_has_no_tls(tmp_path, monkeypatch, answer, keeps_file):
-    monkeypatch.setattr("orbit_lite.security.clusters._PATIENCE", 0.01 if answer is None else 60.0)
+    monkeypatch.setattr("orbit_lite.node.security.clusters._PATIENCE", 0.01 if answer is None else 60.0)
 
     def serve():
         connection, _ = listener.accept()
@@ -115,9 +115,9 @@ def test_without_a_home_nothing_is_known(monkeypatch: pytest.MonkeyPatch, tmp_pa
 async def test_clients_and_probes_find_a_node_that_is_not_at_the_default_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite._client.surroundings.DEFAULT", "http://localhost:1")
+    monkeypatch.setattr("orbit_lite.node.client.surroundings.DEFAULT", "http://localhost:1")
     monkeypatch.setattr("orbit_lite.cli.places.DEFAULT_ENDPOINT", "http://localhost:1")
-    monkeypatch.delattr("orbit_lite.cli._node.health._health")  # the slow way
+    monkeypatch.delattr("orbit_lite.cli.node.health._health")  # the slow way
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
         remember(node.certificates.file, node.url)
         assert await asyncio.to_thread(main, ["health", "liveness"]) == 0

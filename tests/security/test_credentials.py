@@ -16,8 +16,8 @@ import pytest
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, Role
-from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
+from orbit_lite.security.signing.tools import BACKDATED
 from tests import needs
 
 pytestmark = pytest.mark.quick

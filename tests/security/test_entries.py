@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.errors import ParseError
-from orbit_lite.security.record import Enrol, Invite, Issue, Revoke, Trust, Withdraw, decode, encode
+from orbit_lite.node.security.record import Enrol, Invite, Issue, Revoke, Trust, Withdraw, decode, encode
 
 ENTRIES = [
     Trust("PEM", 5),

@@ -10,9 +10,9 @@ import pytest
 
 from orbit_lite.errors import AuthenticationError, Status
 from orbit_lite.model import Identity, Role
+from orbit_lite.node.security.guard import Guard
 from orbit_lite.rpc import CallContext, Metadata, Peer
 from orbit_lite.rpc.context import call_scope
-from orbit_lite.security.guard import Guard
 from orbit_lite.security.permissions import Rule, Rules
 
 INVOKE, DRAIN, HEALTH = "/orbit.lite.Actors/Invoke", "/orbit.lite.NodeAdmin/Drain", "/grpc.health.v1.Health/Check"

@@ -7,8 +7,8 @@ import pytest
 from orbit_lite.model import Identity, Role
 from orbit_lite.node import OrbitNode
 from orbit_lite.rpc import ServerConfig
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.permissions import ANYONE, METHODS, Rule, Rules
+from orbit_lite.security.signing.tools import can_sign
 
 
 @pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.security.record import Enrol, Entry, Invite, Issue, Revoke, SecurityRecord, Trust, Withdraw, encode
+from orbit_lite.node.security.record import Enrol, Entry, Invite, Issue, Revoke, SecurityRecord, Trust, Withdraw, encode
 from orbit_lite.security.tokens import fingerprint
 
 NOW, LATER = 1_000, 2_000

@@ -9,12 +9,12 @@ import pytest
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OverloadedError, ParseError
 from orbit_lite.model import Identity, NodeId, Role
+from orbit_lite.node.security.record import INVITED, MACHINE, Enrol, SecurityRecord, Trust, encode
+from orbit_lite.node.security.registrar import Registrar
 from orbit_lite.rpc import FailedPrecondition, Unavailable
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.record import INVITED, MACHINE, Enrol, SecurityRecord, Trust, encode
-from orbit_lite.security.registrar import Registrar
+from orbit_lite.security.signing.tools import can_sign
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 

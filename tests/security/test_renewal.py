@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._client.renewal import FileRenewal
 from orbit_lite.errors import ConnectError, IoError
 from orbit_lite.node import OrbitClient, OrbitNode
+from orbit_lite.node.client.renewal import FileRenewal
+from orbit_lite.node.security.clusters import credentials_of
+from orbit_lite.node.security.enrolment import EnrolmentClient, join
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.clusters import credentials_of
-from orbit_lite.security.enrolment import EnrolmentClient, join
+from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import JoinToken
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
@@ -59,9 +59,9 @@ async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_pa
 
 async def test_a_client_renews_its_file_even_if_none_of_its_loops_lasts(tmp_path, monkeypatch) -> None:
     path = tmp_path / "web.pem"
-    monkeypatch.setattr("orbit_lite._client.renewal._INTERVAL", 0.0)
+    monkeypatch.setattr("orbit_lite.node.client.renewal._INTERVAL", 0.0)
     due = lambda file, _: 0.0 if file.identity.node_id is None else file.expires  # noqa: E731
-    monkeypatch.setattr("orbit_lite._client.renewal.renewal_time", due)
+    monkeypatch.setattr("orbit_lite.node.client.renewal.renewal_time", due)
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(path)

@@ -9,11 +9,11 @@ from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.cli.main import main
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError
+from orbit_lite.node.security.clusters import credentials_of
+from orbit_lite.node.security.replicas import create_files
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security import ClusterFile
-from orbit_lite.security._replicas import create_files
-from orbit_lite.security._signing.tools import can_sign
-from orbit_lite.security.clusters import credentials_of
+from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
 from tests.node.cluster.test_etcd import ready
 

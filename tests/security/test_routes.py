@@ -13,18 +13,18 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, Unique, UniqueViolation, actor, workflow
-from orbit_lite._admin.doctor.checks import Patient, examine
-from orbit_lite._admin.page import application
-from orbit_lite._admin.status.diagnosis import DiagnosisClient
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.errors import AuthenticationError, OrbitError, Status
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, Role
 from orbit_lite.model.messages import PREPARE
+from orbit_lite.node.admin.doctor.checks import Patient, examine
+from orbit_lite.node.admin.page import application
+from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from orbit_lite.rpc import Cardinality, Channel, current_call
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.permissions import METHODS
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.services.actors.stream import InvocationStream
+from orbit_lite.security.signing.tools import can_sign
+from orbit_lite.services.connection.stream import InvocationStream
 from orbit_proto.orbit import lite
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
@@ -323,7 +323,7 @@ async def test_a_client_that_may_call_all_types_of_the_rules_shares_ids_with_the
 
 async def test_no_transaction_runs_twice_when_the_release_or_the_rules_change(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("orbit_lite.security.guard.Guard._client", lambda _: ("shop", ""))  # no rights, as in 0.2.0
+        patch.setattr("orbit_lite.node.security.guard.Guard._client", lambda _: ("shop", ""))  # no rights, as in 0.2.0
         async with founder(tmp_path) as node, clients(node, "shop") as [shop]:
             assert await pay(shop, "1") == 1
             assert (await node.outcome("1")).is_committed

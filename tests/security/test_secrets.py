@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._admin.status.activity import ActivityClient
-from orbit_lite._admin.status.diagnosis import DiagnosisClient
 from orbit_lite.errors import AuthenticationError
+from orbit_lite.node.admin.status.activity import ActivityClient
+from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
+from orbit_lite.node.security.clusters import credentials_of
+from orbit_lite.node.security.enrolment import EnrolmentClient, join
 from orbit_lite.node.settings.values import Contact
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterFile, JoinToken
-from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
-from orbit_lite.security.enrolment import EnrolmentClient, join
 from orbit_lite.security.security_config import SecurityConfig
 
 TOKEN, WRONG = "canary-in-the-file-of-tokens", "canary-that-nobody-knows"

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 from orbit_lite.errors import ConnectError
 from orbit_lite.model import Identity, NodeId
+from orbit_lite.node.security.record import INVITED, SecurityRecord
+from orbit_lite.node.security.registrar import Registrar
+from orbit_lite.node.security.upkeep import Upkeep, renewal_time
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.credentials import _hosts_in
-from orbit_lite.security.record import INVITED, SecurityRecord
-from orbit_lite.security.registrar import Registrar
-from orbit_lite.security.upkeep import Upkeep, renewal_time
+from orbit_lite.security.signing.tools import can_sign
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor, workflow
-from orbit_lite._actors.workflows.activation.runners import Question, Report
-from orbit_lite._demo.cluster import Cluster, NodeProcess
+from orbit_lite.actors.workflows.activation.runners import Question, Report
+from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import OrbitError
 from tests.services.long_steps import LongStep, Nothing
 

@@ -7,11 +7,11 @@ from typing import TypeAlias
 
 import pytest
 
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.database import Database
-from orbit_lite._store.postgres.moving import open_store
-from orbit_lite._store.postgres.store import PostgresStore
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.actors.store.postgres.database import Database
+from orbit_lite.actors.store.postgres.moving import open_store
+from orbit_lite.actors.store.postgres.store import PostgresStore
 
 pytestmark = pytest.mark.pypy
 

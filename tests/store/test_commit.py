@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import pypyjit
-from orbit_lite._store.commit import Commit
+from orbit_lite.actors.store.commit import Commit
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet
 

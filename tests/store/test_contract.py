@@ -21,15 +21,15 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode
-from orbit_lite._admin.data.records import RecordsAdministration
-from orbit_lite._store.journal import Journal, Log
-from orbit_lite._store.machine import ACTORS, LoneLog, RecordsMachine
-from orbit_lite._store.ports import Store
+from orbit_lite.actors.model.limits import LARGEST_ROW
+from orbit_lite.actors.store.journal import Journal, Log
+from orbit_lite.actors.store.machine import ACTORS, LoneLog, RecordsMachine
+from orbit_lite.actors.store.ports import Store
 from orbit_lite.errors import CommitRefused, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, LaterCall, NodeId, Outcome, StringKey
-from orbit_lite.model._actor_text import actor_to_text
-from orbit_lite.model._limits import LARGEST_ROW
-from orbit_lite.model._rows import (
+from orbit_lite.model.actor_text import actor_to_text
+from orbit_lite.model.records import UNCLAIMED, Change, ChangeSet, Life, NestedTransaction, Records, delivery_id
+from orbit_lite.model.rows import (
     ActorPage,
     GetActors,
     GetRows,
@@ -42,11 +42,11 @@ from orbit_lite.model._rows import (
     Space,
     SpaceChange,
 )
-from orbit_lite.model.records import UNCLAIMED, Change, ChangeSet, Life, NestedTransaction, Records, delivery_id
+from orbit_lite.node.admin.data.records import RecordsAdministration
+from orbit_lite.node.services.fallback import HealthyMembers
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.proxy import Proxy
 from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
-from orbit_lite.services._fallback import HealthyMembers
 from orbit_proto.orbit import lite
 
 pytestmark = pytest.mark.quick

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._actor_text import actor_to_text
+from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.records import Change, ChangeSet
 
 ACTOR = AddressableReference.of("Account", "a")

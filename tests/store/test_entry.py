@@ -9,19 +9,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._store.commit import Commit
-from orbit_lite._store.entry import Draft, read_commit, read_entry, write_commit
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
-from orbit_lite.converters.participation import TransactedResultConverter
-from orbit_lite.converters.records import PACKED
+from orbit_lite.actors.model.limits import extent_of, transaction_problem
+from orbit_lite.actors.store.commit import Commit
+from orbit_lite.actors.store.entry import Draft, read_commit, read_entry, write_commit
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.wire.participation import TransactedResultConverter
+from orbit_lite.actors.wire.records import PACKED
 from orbit_lite.errors import OrbitError, ParseError, SerializationError
 from orbit_lite.model import AddressableReference, LaterCall, NodeId
-from orbit_lite.model._actor_text import actor_to_text
-from orbit_lite.model._limits import extent_of, transaction_problem
-from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.participation import Held, Tentative
 from orbit_lite.model.records import Change, ChangeSet, NestedTransaction
+from orbit_lite.model.rows import IndexKey, SpaceChange
 from orbit_lite.raft import MachineMissing
 from orbit_lite.testing import virtual_time
 from orbit_proto.orbit import lite
@@ -161,7 +161,7 @@ def test_a_coordinator_checks_and_writes_a_change_without_reading_it(change):
             return error.message
 
     sent = TransactedResultConverter.to_proto(Tentative.of("1", Held(NodeId("n"), 1, change)), is_packed=True)
-    with patch("orbit_lite.converters.records.unpack_change", side_effect=AssertionError):
+    with patch("orbit_lite.actors.wire.records.unpack_change", side_effect=AssertionError):
         assert commit(TransactedResultConverter.from_proto(sent).held.change) == commit(change)
 
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from orbit_lite._store.entry import read_entry
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.entry import read_entry
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import virtual_time

@@ -11,15 +11,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._store import journal as journal_module
-from orbit_lite._store.entry import read_entry
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
-from orbit_lite._store.retention import SPAN_MS
+from orbit_lite.actors.store import journal as journal_module
+from orbit_lite.actors.store.entry import read_entry
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.retention import SPAN_MS
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, LaterCall, Outcome
-from orbit_lite.model._rows import IndexKey, ScanRows, SpaceChange
 from orbit_lite.model.records import Change, ChangeSet, NestedTransaction
+from orbit_lite.model.rows import IndexKey, ScanRows, SpaceChange
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.testing import virtual_time

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_lite._store.keys import after, keys_of
-from orbit_lite._values.plain import Misfit
+from orbit_lite.actors.store.keys import after, keys_of
+from orbit_lite.actors.values.plain import Misfit
 from orbit_lite.errors import ConfigurationError
 
 pytestmark = pytest.mark.same_everywhere

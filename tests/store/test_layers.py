@@ -1,6 +1,6 @@
 """The cache of the versions of records that have left the layers."""
 
-from orbit_lite._store import layers
+from orbit_lite.actors.store import layers
 
 
 class Tables:

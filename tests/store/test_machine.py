@@ -15,10 +15,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._store import machine as machine_module
-from orbit_lite._store import rules as state_module
-from orbit_lite._store.machine import RecordsMachine
-from orbit_lite._store.retention import SPAN_MS
+from orbit_lite.actors.store import machine as machine_module
+from orbit_lite.actors.store import rules as state_module
+from orbit_lite.actors.store.machine import RecordsMachine
+from orbit_lite.actors.store.retention import SPAN_MS
 from orbit_lite.raft import LargeStateMachine, StoreCorrupt, StoreFailed
 from orbit_proto.orbit import lite
 
@@ -300,7 +300,7 @@ def test_listeners_hear_once_how_the_transactions_end_that_they_want() -> None:
 def test_tables_that_nobody_closed_do_not_crash_the_interpreter() -> None:
     program = """
 import gc
-from orbit_lite._store.sqlite.tables import SqliteTables
+from orbit_lite.actors.store.sqlite.tables import SqliteTables
 for _ in range(5):
     tables = SqliteTables.create(None, "")
     tables.unread = tables._reader.execute("SELECT * FROM sqlite_master")

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import OrbitNode, TransactionInDoubt, actor
-from orbit_lite._store.answers import LASTING, RESTORED_LASTING
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
-from orbit_lite._store.postgres.moving import move_records
-from orbit_lite._store.postgres.upkeep import Upkeep
+from orbit_lite.actors.store.answers import LASTING, RESTORED_LASTING
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.postgres.moving import move_records
+from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet, NestedTransaction
 from orbit_lite.testing import MemoryNode, virtual_time

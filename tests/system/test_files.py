@@ -12,16 +12,16 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._backup import follower
-from orbit_lite._backup.archive import Archive, ArchiveWriter, Batch
-from orbit_lite._backup.take import KeyPlace
-from orbit_lite._files import make_directory, replacing
-from orbit_lite._system import files
-from orbit_lite.cli._telling import Meter
+from orbit_lite._base.files import make_directory, replacing
+from orbit_lite._base.system import files
+from orbit_lite.cli.telling import Meter
+from orbit_lite.node.backup import follower
+from orbit_lite.node.backup.archive import Archive, ArchiveWriter, Batch
+from orbit_lite.node.backup.take import KeyPlace
+from orbit_lite.node.services.remote import Remote
 from orbit_lite.raft import StoreLocked
 from orbit_lite.rpc import Channel
 from orbit_lite.security.cluster_file import write_private
-from orbit_lite.services._remote import Remote
 from orbit_lite.storage.files import Lock
 
 pytestmark = pytest.mark.quick

@@ -10,11 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite import Channel, OrbitNode, _system
-from orbit_lite._system import listening, sockets
+from orbit_lite import Channel, OrbitNode
+from orbit_lite._base import system
+from orbit_lite._base.system import listening, sockets
 from orbit_lite.errors import IoError
-from orbit_lite.rpc.server._binding import listen, listen_near
-from orbit_lite.testing._ports import reserve
+from orbit_lite.rpc.server.binding import listen, listen_near
+from orbit_lite.testing.ports import reserve
 from orbit_proto.orbit.shared import HealthCheckRequest, HealthServiceStub
 
 pytestmark = pytest.mark.quick
@@ -71,11 +72,11 @@ async def test_a_listener_outlasts_a_lack_of_files_and_frees_its_port_at_once(mo
 
 
 def test_on_windows_a_socket_without_a_peer_can_be_shut_down(monkeypatch):
-    monkeypatch.setattr(_system, "IS_WINDOWS", True)
+    monkeypatch.setattr(system, "IS_WINDOWS", True)
     with socket.socket() as sock:
         with pytest.raises(OSError, match=r"\d"):
             sock.shutdown(socket.SHUT_RDWR)
-        _system.forgive_resets(sock)
+        system.forgive_resets(sock)
         sock.shutdown(socket.SHUT_RDWR)
 
 

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite import _system
-from orbit_lite._system import processes
-from orbit_lite._system.signals import posix_signal
+from orbit_lite._base import system
+from orbit_lite._base.system import processes
+from orbit_lite._base.system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node.shards.slot import carrier_of
 from orbit_lite.testing.etcd import LocalEtcd
@@ -18,7 +18,7 @@ from orbit_lite.testing.postgres import LocalPostgres
 
 RESTARTING = """
 import os, signal, sys, time
-from orbit_lite._system.processes import allow_restarts, restart
+from orbit_lite._base.system.processes import allow_restarts, restart
 
 allow_restarts()
 signal.signal(signal.SIGTERM, lambda *_: (print("terminated", flush=True), os._exit(0)))
@@ -45,7 +45,7 @@ async def serve(worker):
     os.write(1, b"drained\\n")
 
 def press_ctrl_c():
-    from orbit_lite._system.processes import wait_for_end_of_stdin
+    from orbit_lite._base.system.processes import wait_for_end_of_stdin
     wait_for_end_of_stdin()
     signal.raise_signal(signal.SIGINT) if sys.platform == "win32" else os.kill(os.getpid(), signal.SIGINT)
 
@@ -105,7 +105,7 @@ def test_on_macos_the_limit_of_open_files_rises_and_never_falls(limits, raised, 
 
 
 def test_what_cannot_work_on_windows_says_so_at_once(tmp_path, monkeypatch):
-    monkeypatch.setattr(_system, "IS_WINDOWS", True)
+    monkeypatch.setattr(system, "IS_WINDOWS", True)
     with pytest.raises(ConfigurationError, match="shards need Unix sockets"):
         carrier_of("process")
     with pytest.raises(ConfigurationError, match="a local etcd needs Linux or macOS"):

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from orbit_lite._system import shell
-from orbit_lite._system.shell import cmd_word, expand_wildcards, shell_line
+from orbit_lite._base.system import shell
+from orbit_lite._base.system.shell import cmd_word, expand_wildcards, shell_line
 
 HARD = ["", "a b", "data\\restored", "C:\\my data\\", 'say "a&b"', '\\"', "%PATH%", "100%", ";%;"]
 HARD += ["^", "it's", "$HOME", "é"]

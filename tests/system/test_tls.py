@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._system import tls
-from orbit_lite._system.pem import encrypt_cbc, encrypt_key
+from orbit_lite._base.system import tls
+from orbit_lite._base.system.pem import encrypt_cbc, encrypt_key
 from orbit_lite.rpc.tls import client_context
 
 pytestmark = pytest.mark.quick

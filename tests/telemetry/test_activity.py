@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite.node.admin.status.seconds import KEPT_SECONDS, Activity, percentile
 from orbit_lite.telemetry import CallStats, Sample
-from orbit_lite.telemetry.activity import KEPT_SECONDS, Activity, percentile
 
 
 class Node:

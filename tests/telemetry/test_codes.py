@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_lite.telemetry.codes import CODES
+from orbit_lite.cli.codes import CODES
 
 
 def test_each_text_is_whole_sentences() -> None:

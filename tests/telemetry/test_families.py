@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import dashboard
-from orbit_lite.telemetry.codes import CODES
+from orbit_lite.cli.codes import CODES
 from orbit_lite.telemetry.families import HELP
 
 ROOT = Path(__file__).parents[2]

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from orbit_lite.node.admin.status.recorder import Event, Recorder, merge
 from orbit_lite.telemetry.logs import LastResort
-from orbit_lite.telemetry.recorder import Event, Recorder, merge
 
 
 @pytest.fixture

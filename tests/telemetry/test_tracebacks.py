@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_lite.telemetry._tracebacks import MAX_TRACEBACK, traceback_text
+from orbit_lite.telemetry.tracebacks import MAX_TRACEBACK, traceback_text
 
 
 def ping(depth, error):

@@ -6,8 +6,8 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.errors import IoError
-from orbit_lite.testing import _ports
-from orbit_lite.testing._ports import HOST, Reservation, reserve
+from orbit_lite.testing import ports
+from orbit_lite.testing.ports import HOST, Reservation, reserve
 
 pytestmark = pytest.mark.systems
 
@@ -27,7 +27,7 @@ async def test_a_node_listens_on_the_port_again_after_it_was_down():
 
 def test_a_port_is_reserved_only_once_until_it_is_given_back(monkeypatch):
     with reserve() as first:
-        monkeypatch.setattr(_ports, "_PORTS", [first.port])
+        monkeypatch.setattr(ports, "_PORTS", [first.port])
         with pytest.raises(IoError, match="cannot reserve a port"):
             reserve()
     with reserve() as second:

@@ -18,8 +18,8 @@ import pytest
 
 from orbit_lite import ActorContext, Indexed, actor, blocking, read_only, step_key, workflow
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
+from orbit_lite.node.testing.scenarios.run import ScenarioSimulation
 from orbit_lite.testing import SimulatedCluster, simulate
-from orbit_lite.testing._scenarios.run import ScenarioSimulation
 from orbit_lite.testing.clock import Deadlock
 
 SEEDS = 6
@@ -299,7 +299,7 @@ def test_a_test_that_hangs_says_where(monkeypatch):
         await cluster.launch(cluster.actor(Order, "77").fulfil, 500)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("orbit_lite.testing._scenarios.run._HANGS", 10.0)
+    monkeypatch.setattr("orbit_lite.node.testing.scenarios.run._HANGS", 10.0)
     with pytest.raises(Deadlock, match=r"scenario waits at .*test_simulate.py:\d+\nOrder\('77'\).fulfil is running"):
         play(scenario, 0)
 
@@ -309,7 +309,7 @@ def test_a_test_that_spins_ends(monkeypatch):
         while True:  # noqa: ASYNC110
             await asyncio.sleep(0)
 
-    monkeypatch.setattr("orbit_lite.testing.simulation._kernel.process._MOST_ROUNDS", 100)
+    monkeypatch.setattr("orbit_lite.testing.simulation.kernel.process._MOST_ROUNDS", 100)
     with pytest.raises(OrbitError, match="never waits"):
         play(scenario, 0)
 

@@ -11,7 +11,7 @@ from typing import Annotated
 import pytest
 
 from orbit_lite import ActorContext, IdempotencyKeyReused, actor, read_only
-from orbit_lite.testing import _threads, virtual_time
+from orbit_lite.testing import threads, virtual_time
 from orbit_lite.testing.clock import Deadlock
 
 
@@ -132,7 +132,7 @@ async def test_virtual_time_waits_for_a_thread_that_works_but_not_for_one_that_r
 
 
 def test_a_thread_that_never_rests_does_not_hide_a_deadlock(monkeypatch):
-    monkeypatch.setattr(_threads, "_LONGEST_WORK", 0.01)
+    monkeypatch.setattr(threads, "_LONGEST_WORK", 0.01)
     stop = threading.Event()
 
     @virtual_time
@@ -151,7 +151,7 @@ def test_a_worker_whose_code_is_unknown_counts_as_working():
     names = {"__name__": "concurrent.futures.thread", "sys": sys}
     exec("def _worker(jobs, work_item): return sys._getframe()", names)  # noqa: S102
     frame = names["_worker"]([], None)
-    assert not _threads._rests(frame, [frame])
+    assert not threads._rests(frame, [frame])
 
 
 def test_the_clock_waits_for_a_worker_of_anyio_that_an_earlier_loop_has_started():
@@ -228,7 +228,7 @@ async def test_the_clock_waits_while_a_thread_of_the_test_starts_a_worker_of_any
     is_started, released = threading.Event(), threading.Event()
 
     def start_slowly(thread):
-        if _threads._is_anyios(thread):
+        if threads._is_anyios(thread):
             time.sleep(0.1)  # meanwhile the starter rests, and the worker has no job yet
             is_started.set()
         announce(thread)

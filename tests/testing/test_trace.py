@@ -2,7 +2,7 @@
 
 from orbit_lite.model import AddressableReference, Key
 from orbit_lite.model.records import Change
-from orbit_lite.testing._scenarios.trace import Trace
+from orbit_lite.node.testing.scenarios.trace import Trace
 
 
 def test_a_change_without_a_new_version_is_no_deletion():

@@ -18,7 +18,6 @@ from typing import Any, TypeVar
 
 import pytest
 
-from orbit_lite._two_phase.machine import DecisionMachine
 from orbit_lite.errors import (
     ConnectionLost,
     Executed,
@@ -31,6 +30,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, NodeId, TransactionMessage, TransactionOperation
 from orbit_lite.testing.clock import run
 from orbit_lite.transactions import TwoPhaseCommit
+from orbit_lite.transactions.machine import DecisionMachine
 
 T = TypeVar("T")
 

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._two_phase.coordinator import DUTIES, FINAL, Coordinator, Duty
 from orbit_lite.errors import InternalError
 from orbit_lite.model import AddressableReference, StateType, TransactionVote, VoteType
+from orbit_lite.transactions.coordinator import DUTIES, FINAL, Coordinator, Duty
 
 A, B, C = (AddressableReference.of("Account", key) for key in "abc")
 YES, NO, UNCERTAIN = (TransactionVote(kind) for kind in (VoteType.YES, VoteType.NO, VoteType.UNCERTAIN))

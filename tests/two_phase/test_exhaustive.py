@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite._two_phase import coordinator, participant
-from orbit_lite._two_phase.coordinator import Duty as Task
-from orbit_lite._two_phase.entries import Close
-from orbit_lite._two_phase.machine import DecisionMachine
-from orbit_lite._two_phase.participant import BranchState, Duty, Order
-from orbit_lite._two_phase.participants import Participants
 from orbit_lite.model import StateType, StatusResponse, TransactionState
+from orbit_lite.transactions import coordinator, participant
+from orbit_lite.transactions.coordinator import Duty as Task
+from orbit_lite.transactions.entries import Close
+from orbit_lite.transactions.machine import DecisionMachine
+from orbit_lite.transactions.participant import BranchState, Duty, Order
+from orbit_lite.transactions.participants import Participants
 
 if TYPE_CHECKING:
     from tests.two_phase.conftest import Fault, World

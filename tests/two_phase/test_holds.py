@@ -10,13 +10,13 @@ from typing import Annotated, Any
 import pytest
 
 from orbit_lite import DurableList, OrbitNode, Unique, UniqueViolation, read_only
-from orbit_lite._store.machine import LoneLog, RecordsMachine
-from orbit_lite._store.retention import SPAN_MS
-from orbit_lite._two_phase.holds import ActorResource, HoldingJournal
 from orbit_lite.actors import ActorAccess, ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.retention import SPAN_MS
 from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
 from orbit_lite.model.messages import PREPARE
+from orbit_lite.transactions.holds import ActorResource, HoldingJournal
 
 pytestmark = pytest.mark.pypy
 

@@ -11,9 +11,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._two_phase.entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
-from orbit_lite._two_phase.machine import DecisionMachine
-from orbit_lite._two_phase.participant import BranchState
 from orbit_lite.errors import ParseError
 from orbit_lite.model import (
     AddressableReference,
@@ -26,6 +23,9 @@ from orbit_lite.model import (
     TransactionOperation,
 )
 from orbit_lite.testing import strategies as orbit
+from orbit_lite.transactions.entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
+from orbit_lite.transactions.machine import DecisionMachine
+from orbit_lite.transactions.participant import BranchState
 
 pytestmark = pytest.mark.quick
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from orbit_lite._two_phase.participant import DUTIES, BranchState, Duty, Order
+from orbit_lite.transactions.participant import DUTIES, BranchState, Duty, Order
 
 
 def test_every_order_has_duties_in_every_state_that_can_meet_it() -> None:

@@ -10,7 +10,7 @@ from orbit_lite import ActorContext, AddressableReference, OrbitError, OrbitNode
 from orbit_lite.errors import Executed
 from orbit_lite.model import Commit, Int32Key, KeyKind, Prepare, TransactionId, TransactionOperation
 from orbit_lite.services.transactions import sender
-from orbit_lite.services.transactions._key_kinds import kinds_metadata
+from orbit_lite.services.transactions.key_kinds import kinds_metadata
 
 KEYS = [7, Int32Key(7), "7", None, "no-key", "07", -7]
 

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._values.arguments import MAX_DEPTH, parse_arguments, render_arguments
+from orbit_lite.actors.model.json_values import json_copy, parse_result, render_json
+from orbit_lite.actors.values.arguments import MAX_DEPTH, parse_arguments, render_arguments
 from orbit_lite.errors import Executed, SerializationError
 from orbit_lite.model import Json, JsonText
-from orbit_lite.model._json_values import json_copy, parse_result, render_json
 
 pytestmark = pytest.mark.quick
 

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_lite._values.forms import Form, form_of
+from orbit_lite.actors.values.forms import Form, form_of
 from orbit_lite.errors import ConfigurationError, SerializationError
 from orbit_lite.model import Json
 

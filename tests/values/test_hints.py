@@ -8,7 +8,7 @@ from typing import Annotated, Optional, TypedDict, Union
 import pytest
 
 from orbit_lite import DurableDict, OrbitError, SerializationError, actor
-from orbit_lite._values.forms import form_of
+from orbit_lite.actors.values.forms import form_of
 from orbit_lite.testing import MemoryNode
 from orbit_lite.testing.clock import virtual_time
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._values.methods import Method
+from orbit_lite.actors.values.methods import Method
 
 
 async def computes(self: object, numbers: list[int]) -> int:

@@ -10,7 +10,7 @@ from typing import Any, NewType, get_type_hints
 
 import pytest
 
-from orbit_lite._values.plain import ANYTHING, plain_of, shown
+from orbit_lite.actors.values.plain import ANYTHING, plain_of, shown
 from orbit_lite.model import Json
 
 pytestmark = pytest.mark.quick

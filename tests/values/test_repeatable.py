@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from orbit_lite._values.repeatable import only_transacts
+from orbit_lite.actors.values.repeatable import only_transacts
 
 pytestmark = pytest.mark.pypy
 

@@ -5,5 +5,5 @@ play      run the transfers, kill nodes meanwhile, and count the money
 report    the result, as JSON and as text
 command   the options, and the entry point
 
-`orbit_lite._demo` has the node processes and reads the input.
+`cluster` has the node processes, and `rows`, `money` and `sample` have the input.
 """

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite._demo.money import parse_cents
-from orbit_lite._system.shell import shell_word
-from orbit_lite._system.signals import TERMINATE, handling_in_loop
-from orbit_lite._text import path_of
+from orbit_lite._base.system.shell import shell_word
+from orbit_lite._base.system.signals import TERMINATE, handling_in_loop
+from orbit_lite._base.text import path_of
+from orbit_lite.cli.demo.money import parse_cents
 from orbit_lite.cli.options import Duration, WholeNumber, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json
 from orbit_lite.cli.problems import FAILED, TERMINATED
@@ -29,7 +29,7 @@ _FEWEST_TO_KILL = 3  # the smallest cluster that keeps a majority without its le
 _MOST_BYTES = 64 << 20  # the input is kept in memory
 
 if TYPE_CHECKING:
-    from orbit_lite._demo.cluster import NodeProcess
+    from orbit_lite.cli.demo.cluster import NodeProcess
 
 
 def _cents(_: click.Context, __: click.Parameter, amount: str | None) -> int | None:
@@ -98,7 +98,7 @@ def demo(
     if kill and nodes < _FEWEST_TO_KILL:
         raise click.UsageError(f"--kill needs --nodes {_FEWEST_TO_KILL} or more: with fewer, no majority is left")
 
-    from orbit_lite._demo.rows import read_sheet
+    from orbit_lite.cli.demo.rows import read_sheet
 
     name, data = _read(source)
     sheet = read_sheet(data)
@@ -106,11 +106,11 @@ def demo(
     is_staying = keep if keep is not None else is_terminal(sys.stdin) and is_terminal() and not as_json
 
     async def perform() -> int:
-        from orbit_lite._demo.cluster import Cluster
+        from orbit_lite.cli.demo.cluster import Cluster
         from orbit_lite.cli.demo.play import Limits, play
         from orbit_lite.cli.demo.progress import Progress
         from orbit_lite.cli.demo.report import Report, document, print_report
-        from orbit_lite.security._signing.tools import SIGNING_ADVICE
+        from orbit_lite.security.signing.tools import SIGNING_ADVICE
 
         progress = Progress(quiet=as_json)
         settings = {"ORBIT_SHARDS": str(shards)}
@@ -180,7 +180,7 @@ def _let_sigterm_cancel(stack: AsyncExitStack) -> None:
 def _read(source: str | None) -> tuple[str, bytes]:
     """Read the demo's input from a file, stdin ("-") or the sample (None). Return name and bytes. Raises IoError."""
     if source is None:
-        from orbit_lite._demo.sample import make_sample
+        from orbit_lite.cli.demo.sample import make_sample
 
         return "sample", make_sample()
     name = "stdin" if source == "-" else source

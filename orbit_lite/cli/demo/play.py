@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from orbit_lite._demo.cluster import Cluster, NodeProcess
-from orbit_lite._demo.rows import Sheet, Transfer
-from orbit_lite.background import create_task
+from orbit_lite._base.background import create_task
 from orbit_lite.cli.demo.bank import Account, transfer
+from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.cli.demo.progress import Progress
+from orbit_lite.cli.demo.rows import Sheet, Transfer
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
 

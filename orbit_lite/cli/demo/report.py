@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from orbit_lite._demo.money import format_cents
-from orbit_lite._demo.rows import Sheet, Transfer
+from orbit_lite.cli.demo.money import format_cents
 from orbit_lite.cli.demo.play import Result
+from orbit_lite.cli.demo.rows import Sheet, Transfer
 from orbit_lite.cli.output import print_table
 from orbit_lite.errors import quote
 from orbit_lite.model import Json

@@ -16,13 +16,13 @@ from typing import Any
 import betterproto.lib.google.protobuf as pb
 from betterproto.casing import camel_case, safe_snake_case, snake_case
 
-from orbit_lite.codec._enums import members_of
-from orbit_lite.codec._given import entries_to_send, is_numpy, list_to_keep, list_to_send
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.messages import MAX_DEPTH, JsonError, known_class, located
 from orbit_lite.codec._json.reader import Reader
 from orbit_lite.codec._json.tables import MOST_FIELDS, Column, Convert, Table, table_of
 from orbit_lite.codec._json.writer import Writer
+from orbit_lite.codec.enums import members_of
+from orbit_lite.codec.given import entries_to_send, is_numpy, list_to_keep, list_to_send
 from orbit_lite.codec.plan import FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
 from orbit_lite.codec.values import with_nanosecond
 

@@ -9,7 +9,8 @@ from typing import Any
 import betterproto
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite._json_text import compact_writer
+from orbit_lite._base.fast import FAST
+from orbit_lite._base.json_text import compact_writer
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.extensions import known_extensions, read_extensions
 from orbit_lite.codec._json.messages import (
@@ -31,7 +32,6 @@ from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
 from orbit_lite.codec.plan import UNSET, WRITE_ERRORS, converted, raw_state
 from orbit_lite.errors import SerializationError
-from orbit_lite.fast import FAST
 
 _dump = compact_writer(check_circular=False)
 

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.codec._given import list_to_send
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.source import (
     Function,
@@ -32,6 +31,7 @@ from orbit_lite.codec._json.source import (
 )
 from orbit_lite.codec._json.tables import Column, Table
 from orbit_lite.codec.binary import encode
+from orbit_lite.codec.given import list_to_send
 from orbit_lite.codec.plan import READ_TIMESTAMP, Label, is_sent, raw_state
 from orbit_lite.codec.scalars import SCALARS
 

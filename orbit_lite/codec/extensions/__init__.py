@@ -8,10 +8,10 @@ A custom option is an extension of the message that `options_of` returns.
 
 from typing import TYPE_CHECKING
 
-from orbit_lite import _lazy
+from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
-    from orbit_lite.codec.extensions._extension import Extension as Extension
-    from orbit_lite.codec.extensions._options import options_of as options_of
+    from orbit_lite.codec.extensions.extension import Extension as Extension
+    from orbit_lite.codec.extensions.options import options_of as options_of
 
 _lazy.offer(__name__)

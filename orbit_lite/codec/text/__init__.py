@@ -13,8 +13,8 @@ from typing import TypeVar
 import betterproto
 
 from orbit_lite.codec._json.messages import Types, known_class
-from orbit_lite.codec.text._reader import Reader
-from orbit_lite.codec.text._writer import Writer
+from orbit_lite.codec.text.reader import Reader
+from orbit_lite.codec.text.writer import Writer
 
 __all__ = ["from_text", "to_text"]
 

@@ -16,7 +16,7 @@ import betterproto.lib.google.protobuf as pb
 from orbit_lite.codec.generated import NullableMessage, field
 from orbit_lite.codec.message import plain_times
 from orbit_lite.codec.values import NanoDatetime, NanoTimedelta
-from orbit_lite.codec.well_known._bases import PlainDict, PlainJson, well_known
+from orbit_lite.codec.well_known.bases import PlainDict, PlainJson, well_known
 from orbit_lite.codec.well_known.default import Any as _DefaultAny
 from orbit_lite.codec.well_known.default import (
     BoolValue,

@@ -18,7 +18,7 @@ from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
 from orbit_lite.codec.generated import enum, field
 from orbit_lite.codec.plan import plan_of
-from orbit_lite.codec.well_known._bases import PlainDict, PlainJson, WellKnown, class_named, full_name_of, well_known
+from orbit_lite.codec.well_known.bases import PlainDict, PlainJson, WellKnown, class_named, full_name_of, well_known
 from orbit_lite.errors import quote
 
 __all__ = [

@@ -1,6 +1,6 @@
 """The directory on etcd or PostgreSQL, for clusters without disks, or of more nodes than one Raft group carries.
 
-This package says "etcd" for either server. It sees only the protocol `Store`, which `directory._postgres` implements,
+This package says "etcd" for either server. It sees only the protocol `Store`, which `directory.postgres` implements,
 too.
 
 A node's *registration* lasts from when it registers until it stops or loses its lease. The id of its lease in etcd

@@ -12,9 +12,8 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any
 
-from orbit_lite._actors.definition import check_names
-from orbit_lite.background import Tasks
-from orbit_lite.directory._stuck import StuckReports
+from orbit_lite._base.background import Tasks
+from orbit_lite.actors.definition import check_names
 from orbit_lite.directory.etcd.keys import PARTITIONS, Member, member_key, partition_of
 from orbit_lite.directory.etcd.partitions import Partitions, most_holdings
 from orbit_lite.directory.etcd.ports import Host, Peer, Store
@@ -22,10 +21,11 @@ from orbit_lite.directory.etcd.session import PATIENCE, Session
 from orbit_lite.directory.placement import Placement
 from orbit_lite.directory.questions import Questions
 from orbit_lite.directory.replicated.directory import PlacementUnavailable
+from orbit_lite.directory.stuck import StuckReports
 from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
-from orbit_lite.model._actor_text import actor_to_text
-from orbit_lite.model._formats import MEMBERSHIP_TAG
+from orbit_lite.model.actor_text import actor_to_text
+from orbit_lite.model.formats import MEMBERSHIP_TAG
 from orbit_lite.telemetry import Sample
 
 _log = logging.getLogger("orbit_lite.directory")

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from orbit_lite.directory.documents import LONGEST_LEASE_MS, dump, info_from_json, info_to_json, integer, text
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import NodeId, NodeInfo
-from orbit_lite.model._formats import check_format
+from orbit_lite.model.formats import check_format
 from orbit_lite.model.json import parse_json
 
 #: Each new owner asks every node, so this number bounds the calls after a mass failure: 64 N, where thousands of

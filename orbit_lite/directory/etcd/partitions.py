@@ -19,7 +19,7 @@ from orbit_lite.directory.etcd.tables import Table
 from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.model import NodeId, NodeInfo
-from orbit_lite.model._actor_text import actor_to_text
+from orbit_lite.model.actor_text import actor_to_text
 
 _log = logging.getLogger("orbit_lite.directory")
 

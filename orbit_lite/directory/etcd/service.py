@@ -7,12 +7,12 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from typing import Any
 
+from orbit_lite.actors.model.limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.directory.etcd.keys import Owner
 from orbit_lite.directory.etcd.partitions import Partitions
 from orbit_lite.directory.etcd.ports import Answer, Page
 from orbit_lite.errors import ClusterError, ParseError, Status, quote
 from orbit_lite.model import NodeId
-from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.rpc import CallContext, ConnectionPool, DeadlineExceeded, ServerCall
 from orbit_proto.orbit import lite
 

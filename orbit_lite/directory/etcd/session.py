@@ -16,8 +16,8 @@ import random
 import time
 from collections.abc import Callable, Sequence
 
-from orbit_lite.background import gil_problem
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.background import gil_problem
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.directory.documents import check_lease
 from orbit_lite.directory.etcd.assignment import assign
 from orbit_lite.directory.etcd.keys import OWNERS, Entry, Member, encode_owners, member_key

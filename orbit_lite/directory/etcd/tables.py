@@ -15,7 +15,7 @@ from orbit_lite.directory.etcd.ports import Answer, Page
 from orbit_lite.directory.etcd.view import View
 from orbit_lite.directory.placement import Placement
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._actor_text import actor_from_text
+from orbit_lite.model.actor_text import actor_from_text
 
 _NAMED = 3
 

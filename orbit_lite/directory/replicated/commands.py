@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from json.encoder import encode_basestring as _quoted
 from typing import Any, Final, TypeAlias, TypeVar
 
+from orbit_lite.actors.model.references import reference_from_json, reference_to_json
 from orbit_lite.directory.documents import (
     LONGEST_LEASE_MS,
     SHORTEST_LEASE_MS,
@@ -28,7 +29,6 @@ from orbit_lite.model import (
     NodeInfo,
 )
 from orbit_lite.model.json import parse_json
-from orbit_lite.model.references import reference_from_json, reference_to_json
 
 #: Most time that one Tick adds to the cluster's clock, even after the leader was suspended.
 LONGEST_TICK_MS: Final = 2_000

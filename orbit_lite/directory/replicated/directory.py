@@ -18,23 +18,12 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any, Protocol, Self, cast
 
-from orbit_lite.background import spawn
-from orbit_lite.directory._drift import CLOCK_DRIFT
+from orbit_lite._base.background import spawn
 from orbit_lite.directory.cold_start import ColdStart
 from orbit_lite.directory.documents import check_lease
+from orbit_lite.directory.drift import CLOCK_DRIFT
 from orbit_lite.directory.placement import Placement
 from orbit_lite.directory.questions import Questions
-from orbit_lite.directory.replicated._heartbeats import AskWitness, Heartbeats
-from orbit_lite.directory.replicated._leases import (
-    Answer,
-    Pace,
-    Renew,
-    Testify,
-    held_by,
-    is_suspected,
-    length_of,
-    plain,
-)
 from orbit_lite.directory.replicated.commands import (
     LONGEST_TICK_MS,
     ActorPlacement,
@@ -47,6 +36,17 @@ from orbit_lite.directory.replicated.commands import (
     Tick,
     decode_reply,
     encode_command,
+)
+from orbit_lite.directory.replicated.heartbeats import AskWitness, Heartbeats
+from orbit_lite.directory.replicated.leases import (
+    Answer,
+    Pace,
+    Renew,
+    Testify,
+    held_by,
+    is_suspected,
+    length_of,
+    plain,
 )
 from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeRecord, Resync
 from orbit_lite.directory.replicated.registration import NodeSuperseded, Registration

@@ -24,6 +24,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Final, TypeAlias
 
+from orbit_lite.actors.model.references import reference_from_json, reference_to_json
 from orbit_lite.directory.documents import dump
 from orbit_lite.directory.replicated.commands import (
     LONGEST_TICK_MS,
@@ -45,10 +46,9 @@ from orbit_lite.directory.replicated.commands import (
 )
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
-from orbit_lite.model._actor_text import actor_from_text
-from orbit_lite.model._formats import check_format
+from orbit_lite.model.actor_text import actor_from_text
+from orbit_lite.model.formats import check_format
 from orbit_lite.model.json import parse_json
-from orbit_lite.model.references import reference_from_json, reference_to_json
 
 #: Most nodes and actors in the directory; a snapshot of a million actors has about 60 MB.
 MAX_NODES: Final = 1_000

@@ -1,7 +1,7 @@
 """Keeps a node registered in the replicated directory, and tracks its lease.
 
 The node may run its actors while both its leases last: a short lease on heartbeats, if it has registered one (see
-`_leases`), and the lease in the log, which it renews with periodic `Register` entries. It measures both with its own
+`leases`), and the lease in the log, which it renews with periodic `Register` entries. It measures both with its own
 clock, and ends them earlier than the cluster does. A node that has lost its lease begins a new registration with a
 higher `incarnation`, as a restarted node does. Its actors get a home with a new epoch, here or elsewhere, so their old
 and new activations cannot be confused.
@@ -21,11 +21,11 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from orbit_lite.directory._drift import usable
 from orbit_lite.directory.documents import LONGEST_LEASE_MS
+from orbit_lite.directory.drift import usable
 from orbit_lite.directory.lease import LocalLease
-from orbit_lite.directory.replicated._leases import Answer, Support, is_suspected, with_length
 from orbit_lite.directory.replicated.commands import Command, Refusal, Refused, Register, Registered, Reply, Tick
+from orbit_lite.directory.replicated.leases import Answer, Support, is_suspected, with_length
 from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeFull, PlacementChange
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, OverloadedError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus

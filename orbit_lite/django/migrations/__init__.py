@@ -4,7 +4,7 @@ import sys
 
 # Tools that walk through all packages import this module without Django, or without its settings.
 if "django.conf" in sys.modules and sys.modules["django.conf"].settings.configured:
-    from orbit_lite.django._settings import uses_outbox
+    from orbit_lite.django.settings import uses_outbox
 
     if not uses_outbox():
         __path__ = []

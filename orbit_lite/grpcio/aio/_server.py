@@ -16,7 +16,7 @@ from orbit_lite.grpcio._rpc import END, OK
 from orbit_lite.grpcio._server import BaseServer, Details
 from orbit_lite.grpcio._threads import call_back, log
 from orbit_lite.grpcio.aio import _interfaces as api
-from orbit_lite.rpc.server._driven import DrivenServerCall
+from orbit_lite.rpc.server.driven import DrivenServerCall
 from orbit_lite.rpc.wire.errors import UnknownError
 
 

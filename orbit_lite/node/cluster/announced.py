@@ -12,16 +12,16 @@ import logging
 from collections.abc import Mapping
 from dataclasses import replace
 
-from orbit_lite._admin.status.readiness import Facts
-from orbit_lite._admin.status.reports import Announcement
-from orbit_lite._part import Part
-from orbit_lite.background import Tasks
+from orbit_lite._base.background import Tasks
 from orbit_lite.directory import Placement
 from orbit_lite.directory.announced.directory import AnnouncedDirectory
 from orbit_lite.model import NodeId
-from orbit_lite.node._local import LocalNode
+from orbit_lite.node.admin.status.readiness import Facts
+from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.node.cluster.announcer import Announcer
 from orbit_lite.node.cluster.ports import Membership
+from orbit_lite.node.local import LocalNode
+from orbit_lite.node.part import Part
 
 _log = logging.getLogger("orbit_lite.node.announced")
 

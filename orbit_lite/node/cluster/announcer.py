@@ -20,13 +20,13 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import KW_ONLY, dataclass, field
 
-from orbit_lite._admin.status.client import AdminClient
-from orbit_lite._admin.status.reports import Announcement
-from orbit_lite._runtime.outcomes import gather
-from orbit_lite.background import Tasks
+from orbit_lite._base.background import Tasks
+from orbit_lite._base.runtime.outcomes import gather
 from orbit_lite.directory.announced.table import MemberTable, Observation
 from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
+from orbit_lite.node.admin.status.client import AdminClient
+from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.rpc import ConnectionPool, Endpoint
 
 _log = logging.getLogger("orbit_lite.node.announce")

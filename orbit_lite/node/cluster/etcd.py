@@ -9,27 +9,27 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from orbit_lite._admin.status.diagnosis import Contact
-from orbit_lite._admin.status.readiness import Facts
-from orbit_lite._admin.status.reports import Announcement
-from orbit_lite._part import Part
-from orbit_lite._system.shell import shell_word
+from orbit_lite._base.system.shell import shell_word
 from orbit_lite.directory import Placement
-from orbit_lite.directory.etcd._standby import stand_by
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService
 from orbit_lite.directory.etcd.session import PATIENCE
-from orbit_lite.directory.replicated._service import StuckService
+from orbit_lite.directory.etcd.standby import stand_by
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
+from orbit_lite.directory.replicated.service import StuckService
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
-from orbit_lite.node._local import LocalNode
-from orbit_lite.node.cluster._directory_server import connect, place_of
-from orbit_lite.node.cluster._reachability import Reachability
+from orbit_lite.node.admin.status.diagnosis import Contact
+from orbit_lite.node.admin.status.readiness import Facts
+from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.node.cluster.consensus import ReplicatedState
+from orbit_lite.node.cluster.directory_server import connect, place_of
 from orbit_lite.node.cluster.ports import Membership
+from orbit_lite.node.cluster.reachability import Reachability
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
 from orbit_lite.node.cluster.storage import NO_STORAGE
+from orbit_lite.node.local import LocalNode
+from orbit_lite.node.part import Part
 from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services.callers import check_name, check_node
 

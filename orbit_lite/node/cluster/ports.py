@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from orbit_lite._actors.calls.outages import Database
-from orbit_lite._admin.status.diagnosis import Contact
-from orbit_lite._admin.status.readiness import Facts
-from orbit_lite._admin.status.reports import Announcement
-from orbit_lite._part import Part
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.ports import Store
+from orbit_lite.actors.calls.outages import Database
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.ports import Store
 from orbit_lite.model import Directory, NodeId
-from orbit_lite.node._local import LocalNode
+from orbit_lite.node.admin.status.diagnosis import Contact
+from orbit_lite.node.admin.status.readiness import Facts
+from orbit_lite.node.admin.status.reports import Announcement
+from orbit_lite.node.local import LocalNode
+from orbit_lite.node.part import Part
 
 
 class Membership(Protocol):

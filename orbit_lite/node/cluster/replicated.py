@@ -6,20 +6,20 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from orbit_lite._admin.status.readiness import Facts
-from orbit_lite._admin.status.reports import Announcement
-from orbit_lite._part import Part
-from orbit_lite._system.shell import shell_word
+from orbit_lite._base.system.shell import shell_word
 from orbit_lite.directory import NodeChange, Placement
-from orbit_lite.directory.replicated._home_watch import HomeWatch
-from orbit_lite.directory.replicated._service import LeasesService, Witnesses
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory, withholding
+from orbit_lite.directory.replicated.home_watch import HomeWatch
 from orbit_lite.directory.replicated.machine import DirectoryMachine
+from orbit_lite.directory.replicated.service import LeasesService, Witnesses
 from orbit_lite.errors import ClusterError, ConfigurationError
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
-from orbit_lite.node._local import LocalNode
+from orbit_lite.node.admin.status.readiness import Facts
+from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership
+from orbit_lite.node.local import LocalNode
+from orbit_lite.node.part import Part
 from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services.callers import check_name, check_node
 

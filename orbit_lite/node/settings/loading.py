@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from orbit_lite._text import path_of, read_text, trim
+from orbit_lite._base.text import path_of, read_text, trim
 from orbit_lite.config import Config, Kind, shown, suggestion
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json

@@ -12,15 +12,15 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote as percent_encoded
 
-from orbit_lite._store.folder import had_log
-from orbit_lite._system.shell import shell_word
-from orbit_lite._text import trim
+from orbit_lite._base.system.shell import shell_word
+from orbit_lite._base.text import trim
+from orbit_lite.actors.store.data_dir import kept_name, raft_directory
+from orbit_lite.actors.store.folder import had_log
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.storage._data_dir import kept_name, raft_directory
-from orbit_lite.storage._inspection import describe
 from orbit_lite.storage.database import exists
+from orbit_lite.storage.inspection import describe
 
 _ALPHABET = string.ascii_lowercase + string.digits
 _DRAWN_LENGTH = 8

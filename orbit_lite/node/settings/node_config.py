@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from orbit_lite.actors import ActorConfig
+from orbit_lite.actors.model.limits import check_cluster_id
+from orbit_lite.actors.store.data_dir import CLUSTER_FILE
 from orbit_lite.config import (
     FLAG,
     NAMES,
@@ -27,8 +29,7 @@ from orbit_lite.config import (
 )
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
-from orbit_lite.model._formats import RELEASED
-from orbit_lite.model._limits import check_cluster_id
+from orbit_lite.model.formats import RELEASED
 from orbit_lite.model.shards import MAX_SHARDS, node_of
 from orbit_lite.node.settings.values import (
     CONTACTS,
@@ -46,7 +47,6 @@ from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.storage._data_dir import CLUSTER_FILE
 
 LOG_LEVELS = {
     "debug": "debug",

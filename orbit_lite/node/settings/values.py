@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from orbit_lite._text import ip_of
+from orbit_lite._base.text import ip_of
 from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
 from orbit_lite.model.shards import MAX_SHARDS
 from orbit_lite.rpc.endpoint import Endpoint, _refuse_user, _shown
-from orbit_lite.rpc.server._binding import is_wildcard
+from orbit_lite.rpc.server.binding import is_wildcard
 from orbit_lite.security import JoinToken
 
 
@@ -174,7 +174,7 @@ def _whole_or_auto(noun: str, low: int, high: int) -> Kind:
 
 
 def _read_database(value: object) -> SecretUrl:
-    from orbit_lite._store.postgres.address import Address  # noqa: PLC0415  (only for nodes that have one)
+    from orbit_lite.actors.store.postgres.address import Address  # noqa: PLC0415  (only for nodes that have one)
 
     url = SecretUrl(value)
     Address.parse(url, {})

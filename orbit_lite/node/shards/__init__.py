@@ -2,7 +2,7 @@
 
 Shard 0 is the `OrbitNode` itself, with Raft, the directory, the records and everything for operators. The other shards
 only run actors. Calls between shards are ordinary gRPC calls over Unix sockets, with the node's TLS if it has any. The
-directory knows only nodes, and `services.actors._routes` narrows its answers to shards.
+directory knows only nodes, and `node.services.actors.routes` narrows its answers to shards.
 
     shard 0                                        each other shard
     supervisor   starts, replaces ──── slot ────►  shard     runs the actors

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast
 
-from orbit_lite._runtime.outcomes import future_of
+from orbit_lite._base.runtime.outcomes import future_of
 from orbit_lite.errors import ConnectionLost, InternalError, OrbitError
 from orbit_lite.node.shards.packing import pack, unpack
 

@@ -15,7 +15,7 @@ from importlib.machinery import SourceFileLoader
 from types import ModuleType
 from typing import Any, Final
 
-from orbit_lite._runtime.user_code import describe_failure
+from orbit_lite._base.runtime.user_code import describe_failure
 from orbit_lite.errors import ConfigurationError, SerializationError
 from orbit_lite.node.shards.packing import pack, unpack
 

@@ -15,10 +15,10 @@ from dataclasses import replace
 from time import monotonic
 from typing import Final
 
-from orbit_lite._actors.calls.outages import Database
-from orbit_lite._actors.calls.ownership import Ownership
-from orbit_lite._actors.scheduled.clock import monotonic_ms
-from orbit_lite._runtime.outcomes import gather
+from orbit_lite._base.runtime.outcomes import gather
+from orbit_lite.actors.calls.outages import Database
+from orbit_lite.actors.calls.ownership import Ownership
+from orbit_lite.actors.scheduled.clock import monotonic_ms
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Directory, NodeId
 from orbit_lite.model.records import Records, TransactionEnd

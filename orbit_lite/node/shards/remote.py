@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping,
 from time import monotonic
 from typing import Any, Final
 
-from orbit_lite._actors.scheduled.clock import Clock, Reading
+from orbit_lite.actors.scheduled.clock import Clock, Reading
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeView
 from orbit_lite.model.records import ChangeSet, Records, TransactionEnd
 from orbit_lite.node.shards.link import Link

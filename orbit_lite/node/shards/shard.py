@@ -19,21 +19,22 @@ from dataclasses import dataclass, field
 from typing import Final, cast
 
 from orbit_lite import __version__
-from orbit_lite._admin.stalls.watchdog import Watchdog
-from orbit_lite._admin.status.diagnosis import send_stall
-from orbit_lite._part import Part
-from orbit_lite._runtime.outcomes import gather
-from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
+from orbit_lite._base.runtime.outcomes import gather
+from orbit_lite._base.system.signals import HANG_UP, TERMINATE, handling
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
-from orbit_lite.node._setup import Setup
+from orbit_lite.node.admin.stalls.watchdog import Watchdog
+from orbit_lite.node.admin.status.diagnosis import send_stall
 from orbit_lite.node.cluster.replicated import GRACE
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
+from orbit_lite.node.part import Part
 from orbit_lite.node.parts import Parts
 from orbit_lite.node.process import process_samples
+from orbit_lite.node.security.record import SecurityRecord
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
+from orbit_lite.node.setup import Setup
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.program import Registration, load
 from orbit_lite.node.shards.remote import RemoteDatabase, RemoteDirectory, RemoteRecords
@@ -41,7 +42,6 @@ from orbit_lite.node.shards.reports import Forwarder, Report, plain, set_levels
 from orbit_lite.node.shards.system import ShardActors
 from orbit_lite.rpc.link.sockets import keep_from_children
 from orbit_lite.security.credentials import CredentialFiles
-from orbit_lite.security.record import SecurityRecord
 from orbit_lite.telemetry import Sample
 
 _log = logging.getLogger("orbit_lite.shards")

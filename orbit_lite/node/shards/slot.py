@@ -24,9 +24,9 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, Protocol
 
-from orbit_lite._system import need_posix
-from orbit_lite._system.processes import python_options
-from orbit_lite.backoff import Backoff, Redial
+from orbit_lite._base.backoff import Backoff, Redial
+from orbit_lite._base.system import need_posix
+from orbit_lite._base.system.processes import python_options
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError, OrbitError
 from orbit_lite.node.shards import shard
 from orbit_lite.node.shards.link import Link

@@ -20,21 +20,22 @@ from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 from orbit_lite import __version__
-from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.system import ActorsDrained
-from orbit_lite._part import Part
-from orbit_lite._runtime.outcomes import gather
-from orbit_lite._system import unix_family
-from orbit_lite._system.files import take_lock, user_id
-from orbit_lite.background import Tasks
+from orbit_lite._base.background import Tasks
+from orbit_lite._base.runtime.outcomes import gather
+from orbit_lite._base.system import unix_family
+from orbit_lite._base.system.files import take_lock, user_id
+from orbit_lite.actors.call import ActorCall, current_call
+from orbit_lite.actors.system import ActorsDrained
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import AddressableReference, Directory, NodeId, NodeInfo
 from orbit_lite.model.records import Records
 from orbit_lite.model.shards import shard_id
-from orbit_lite.node._setup import SetupFunction
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.hosting import GrpcHosting
+from orbit_lite.node.part import Part
+from orbit_lite.node.security.bearer import Authenticate
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
+from orbit_lite.node.setup import SetupFunction
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.program import Registration, export, registration_of
 from orbit_lite.node.shards.proxy import Proxy
@@ -44,8 +45,7 @@ from orbit_lite.node.shards.slot import Slot, carrier_of
 from orbit_lite.node.shards.system import ShardActors
 from orbit_lite.raft import ChangeRefused
 from orbit_lite.rpc.link.sockets import keep_from_children
-from orbit_lite.rpc.server._binding import listen
-from orbit_lite.security.bearer import Authenticate
+from orbit_lite.rpc.server.binding import listen
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.metrics import merge
 

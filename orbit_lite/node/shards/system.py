@@ -6,9 +6,9 @@ import time
 from collections.abc import Collection, Coroutine, Iterator
 from typing import Any
 
-from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.dispatch import is_new_work
 from orbit_lite.actors import ActorSystem
+from orbit_lite.actors.call import ActorCall
+from orbit_lite.actors.dispatch import is_new_work
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.telemetry import Sample

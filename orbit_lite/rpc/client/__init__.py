@@ -7,8 +7,8 @@
     assignment    which connection of an endpoint takes the call, and when to dial another one
     dial          open a connection
     target        what all calls to one server share: headers, limits, interceptors
-    call, unary   encode the request; `_calls.retriable` sends it, and resends it if no server has processed it
-    retry         whether to retry a failed call, and when; the one loop in `_calls.attempts` carries that out
+    call, unary   encode the request; `calls.retriable` sends it, and resends it if no server has processed it
+    retry         whether to retry a failed call, and when; the one loop in `calls.attempts` carries that out
 
 `pool` does this for many endpoints. A `channel` has one connection at a time to one server. The pool reserves such
 channels for calls that must not wait behind others, above all Raft's messages.

@@ -30,7 +30,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING
 
-from orbit_lite.backoff import Backoff, Redial
+from orbit_lite._base.backoff import Backoff, Redial
 from orbit_lite.errors import OverloadedError
 from orbit_lite.rpc.rpc_config import PoolConfig
 

@@ -19,7 +19,7 @@ import enum
 from collections.abc import Iterable
 from math import inf
 
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError
 from orbit_lite.rpc.rpc_config import BreakerConfig
 from orbit_lite.rpc.wire.errors import CODE_METADATA, EXECUTED_METADATA

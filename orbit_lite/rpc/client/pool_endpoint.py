@@ -16,18 +16,17 @@ from math import inf
 from time import monotonic
 from typing import NamedTuple
 
-from orbit_lite._runtime.finalizers import collect_while_stuck
-from orbit_lite._runtime.futures import settle
-from orbit_lite._runtime.loop_hooks import cancel_before_close
-from orbit_lite.background import Tasks
+from orbit_lite._base.background import Tasks
+from orbit_lite._base.runtime.finalizers import collect_while_stuck
+from orbit_lite._base.runtime.futures import settle
+from orbit_lite._base.runtime.loop_hooks import cancel_before_close
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
-from orbit_lite.rpc._log_limit import LogLimit
-from orbit_lite.rpc.client._calls.attempts import LOGGED_RETRIES, RetryRules
-from orbit_lite.rpc.client._calls.limit_pause import LimitPause
-from orbit_lite.rpc.client._calls.record import Holdup
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import MAX_WAITING, Assignment, Postponed, Slot, Waiter
 from orbit_lite.rpc.client.breaker import BreakerState
+from orbit_lite.rpc.client.calls.attempts import LOGGED_RETRIES, RetryRules
+from orbit_lite.rpc.client.calls.limit_pause import LimitPause
+from orbit_lite.rpc.client.calls.record import Holdup
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, has_budget, throttling_of
@@ -39,6 +38,7 @@ from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.log_limit import LogLimit
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.headers import OK

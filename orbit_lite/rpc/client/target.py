@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from orbit_lite._kinds import check_kind, checked_items
+from orbit_lite._base.kinds import check_kind, checked_items
 from orbit_lite.errors import Status
-from orbit_lite.rpc._call_log import client_log, log_call
+from orbit_lite.rpc.call_log import client_log, log_call
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.endpoint import Endpoint, without_interface
 from orbit_lite.rpc.interceptors import Interceptor
@@ -26,7 +26,7 @@ from orbit_lite.rpc.wire.serialization import decoder, encoder
 from orbit_lite.telemetry.metrics import MethodStats
 
 if TYPE_CHECKING:
-    from orbit_lite.rpc._extensions import Extensions
+    from orbit_lite.rpc.extensions import Extensions
 
 # Form: grpc/doc/PROTOCOL-HTTP2.md, `User-Agent`. The version is looked up, since rpc must not import the top package.
 USER_AGENT = (

@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from orbit_lite._runtime.host import resolve_if_threadless
-from orbit_lite._system.listening import MAX_ACCEPTED, ThreadListener, create_server, set_backlog
-from orbit_lite._system.sockets import BACKLOG, bind_all, bound_socket
-from orbit_lite._text import ip_of
+from orbit_lite._base.runtime.host import resolve_if_threadless
+from orbit_lite._base.system.listening import MAX_ACCEPTED, ThreadListener, create_server, set_backlog
+from orbit_lite._base.system.sockets import BACKLOG, bind_all, bound_socket
+from orbit_lite._base.text import ip_of
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
 from orbit_lite.rpc.link.sockets import disconnect
-from orbit_lite.rpc.server._binding import ListenError
+from orbit_lite.rpc.server.binding import ListenError
 from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
 #: Seconds to wait for the last connections when closing.

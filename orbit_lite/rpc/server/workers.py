@@ -28,20 +28,20 @@ from multiprocessing.process import BaseProcess
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from orbit_lite._runtime.host import need_threads
-from orbit_lite._system import PATIENCE
-from orbit_lite._system.processes import START_METHOD
-from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop, note_stop_request, surviving_hang_up
-from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
+from orbit_lite._base.runtime.host import need_threads
+from orbit_lite._base.system import PATIENCE
+from orbit_lite._base.system.processes import START_METHOD
+from orbit_lite._base.system.signals import TERMINATE, handling, handling_in_loop, note_stop_request, surviving_hang_up
+from orbit_lite._base.system.sockets import BALANCES_PORTS, bound_socket
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.link.sockets import keep_from_children
-from orbit_lite.rpc.server._binding import bind_for_workers
+from orbit_lite.rpc.server.binding import bind_for_workers
 
 if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
 
-    from orbit_lite._system.forked import ForkedProgram
+    from orbit_lite._base.system.forked import ForkedProgram
 
 
 log = logging.getLogger("orbit_lite.rpc")

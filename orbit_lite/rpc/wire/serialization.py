@@ -15,7 +15,7 @@ import betterproto
 import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError
 
-from orbit_lite._kinds import wrong_kind
+from orbit_lite._base.kinds import wrong_kind
 from orbit_lite.codec import binary
 from orbit_lite.codec.plan import names_apart
 from orbit_lite.errors import SerializationError

@@ -8,8 +8,8 @@ from typing import Any
 
 import betterproto
 
-from orbit_lite.codec._counting import harmless_size, has_too_many, json_has_too_many
 from orbit_lite.codec.binary import checking_decoder_of
+from orbit_lite.codec.counting import harmless_size, has_too_many, json_has_too_many
 from orbit_lite.rpc.wire.errors import ResourceExhausted
 from orbit_lite.rpc.wire.serialization import Coded, decoder
 

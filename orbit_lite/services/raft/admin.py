@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 from typing import Any, ParamSpec, Protocol, TypeVar
 
 from orbit_lite.config import Duration
-from orbit_lite.converters._derived import Converter, Custom, Field
-from orbit_lite.converters._forms import NODE, NODE_OR_NONE
-from orbit_lite.converters._samples import samples_in, samples_to_proto
+from orbit_lite.converters.derived import Converter, Custom, Field
+from orbit_lite.converters.forms import NODE, NODE_OR_NONE
+from orbit_lite.converters.samples import samples_in, samples_to_proto
 from orbit_lite.errors import quote
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.raft import NotLeader, RaftConsensus
 from orbit_lite.rpc import Unimplemented
-from orbit_lite.rpc.server._grpclib.handlers import for_both_servers
+from orbit_lite.rpc.server.grpclib.handlers import for_both_servers
 from orbit_lite.services.callers import refuse_remote
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite

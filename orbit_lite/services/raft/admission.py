@@ -13,9 +13,9 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from orbit_lite._runtime.outcomes import future_of
-from orbit_lite.converters._derived import Converter, Field
-from orbit_lite.converters._forms import NODE, NODE_OR_NONE, Form, quoted
+from orbit_lite._base.runtime.outcomes import future_of
+from orbit_lite.converters.derived import Converter, Field
+from orbit_lite.converters.forms import NODE, NODE_OR_NONE, Form, quoted
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, ClusterMismatch, NotLeader, RaftConsensus, WipedNode

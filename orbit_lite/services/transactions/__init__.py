@@ -1,1 +1,1 @@
-"""The RPCs of transactions among actors, and of two-phase commit."""
+"""The transaction messages of Orbit-RS: their service, and their sender."""

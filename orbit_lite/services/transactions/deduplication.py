@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
 from typing import Any, NamedTuple
 
-from orbit_lite._runtime.outcomes import future_of, task_of
+from orbit_lite._base.runtime.outcomes import future_of, task_of
 from orbit_lite.errors import Executed, NetworkError, OrbitError, OverloadedError, from_description
 
 #: Characters that we keep of a failure's text.

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AppendEntriesResponse, NodeId
 from orbit_lite.raft import RaftConfig, Response, Role
-from orbit_lite.testing.simulation._kernel.network import between, links
 from orbit_lite.testing.simulation.client import SimulatedClient
+from orbit_lite.testing.simulation.kernel.network import between, links
 from orbit_lite.testing.simulation.node import SimulatedNode
 
 if TYPE_CHECKING:

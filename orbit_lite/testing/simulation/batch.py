@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from orbit_lite.raft import StateMachine
-from orbit_lite.testing.simulation._kernel.driver import Plan, Report, full_plan
-from orbit_lite.testing.simulation._majority import HARDSHIPS, MajoritySimulation
 from orbit_lite.testing.simulation.adversary import ATTACKS
+from orbit_lite.testing.simulation.kernel.driver import Plan, Report, full_plan
 from orbit_lite.testing.simulation.machine import KeyValueMachine, Workload
+from orbit_lite.testing.simulation.majority import HARDSHIPS, MajoritySimulation
 from orbit_lite.testing.simulation.run import Simulation
 from orbit_lite.testing.simulation.shrink import shrink
 from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig

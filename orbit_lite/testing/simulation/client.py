@@ -11,7 +11,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite.model import NodeId
-from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation.kernel.world import World
 from orbit_lite.testing.simulation.linearizability import Call
 from orbit_lite.testing.simulation.machine import Workload
 

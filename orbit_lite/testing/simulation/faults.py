@@ -14,10 +14,10 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, TransferFailed
-from orbit_lite.testing.simulation._departure import Departure
-from orbit_lite.testing.simulation._kernel.driver import Action, duration
-from orbit_lite.testing.simulation._kernel.network import Link, Weather, between, links
+from orbit_lite.testing.simulation.departure import Departure
 from orbit_lite.testing.simulation.disk import SimulatedDisk
+from orbit_lite.testing.simulation.kernel.driver import Action, duration
+from orbit_lite.testing.simulation.kernel.network import Link, Weather, between, links
 from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
 from orbit_lite.testing.simulation.simulation_config import KINDS
 

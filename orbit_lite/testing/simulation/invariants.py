@@ -35,8 +35,8 @@ from orbit_lite.raft import (
 from orbit_lite.raft.core.configurations import decode_configuration
 from orbit_lite.raft.core.messages import Outgoing, Ready
 from orbit_lite.raft.trust import has_forgotten
-from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import Attempt
+from orbit_lite.testing.simulation.kernel.world import Violation, World
 from orbit_lite.testing.simulation.network import Rpc
 
 if TYPE_CHECKING:

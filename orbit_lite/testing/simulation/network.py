@@ -10,10 +10,10 @@ from orbit_lite.model import AppendEntriesRequest
 from orbit_lite.raft import InstallSnapshotRequest, Request, Response
 from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.raft.core.messages import Outgoing
-from orbit_lite.testing.simulation._kernel import network as kernel
-from orbit_lite.testing.simulation._kernel.network import Call, Weather
-from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.client import Attempt
+from orbit_lite.testing.simulation.kernel import network as kernel
+from orbit_lite.testing.simulation.kernel.network import Call, Weather
+from orbit_lite.testing.simulation.kernel.world import World
 
 if TYPE_CHECKING:
     from orbit_lite.testing.simulation.node import SimulatedNode

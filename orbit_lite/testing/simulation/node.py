@@ -32,17 +32,17 @@ from orbit_lite.raft import (
     TimeoutNowRequest,
     TransferFailed,
 )
-from orbit_lite.raft._members.vouching import Vouching
-from orbit_lite.raft.core._departure import check_may_take_over, insistence
 from orbit_lite.raft.core.configurations import decode_configuration
+from orbit_lite.raft.core.departure import check_may_take_over, insistence
 from orbit_lite.raft.core.messages import Outgoing, Ready
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.members.vouching import Vouching
 from orbit_lite.raft.trust import Introduction
-from orbit_lite.testing.simulation._kernel.process import Process
-from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import LATENCY, Attempt
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum
 from orbit_lite.testing.simulation.invariants import Invariants
+from orbit_lite.testing.simulation.kernel.process import Process
+from orbit_lite.testing.simulation.kernel.world import Violation, World
 from orbit_lite.testing.simulation.machine import Replica, Workload
 from orbit_lite.testing.simulation.network import Network, Rpc, describe
 

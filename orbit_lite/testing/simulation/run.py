@@ -12,19 +12,19 @@ from typing import Any
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, Stored
 from orbit_lite.raft.core.configurations import bootstrap_state
-from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, duration
-from orbit_lite.testing.simulation._kernel.hardware import Hardware
-from orbit_lite.testing.simulation._kernel.world import Violation
-from orbit_lite.testing.simulation._progress import ProgressChecks, fit_for_load
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
 from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.disk import SimulatedDisk
 from orbit_lite.testing.simulation.faults import Faults, draw_actions, weather
 from orbit_lite.testing.simulation.invariants import Invariants
+from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, duration
+from orbit_lite.testing.simulation.kernel.hardware import Hardware
+from orbit_lite.testing.simulation.kernel.world import Violation
 from orbit_lite.testing.simulation.linearizability import Call, check_linearizability
 from orbit_lite.testing.simulation.machine import KeyValueMachine, KeyValueWorkload, Workload
 from orbit_lite.testing.simulation.network import Network
 from orbit_lite.testing.simulation.node import CLUSTER, SimulatedNode
+from orbit_lite.testing.simulation.progress import ProgressChecks, fit_for_load
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 _MOST_ACTIONS = 2_000  # the limit for one run; runs of ordinary length have fewer

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from orbit_lite.testing.simulation._kernel.driver import Action, Plan, Report
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report
 
 
 def shrink(report: Report, run: Callable[[Plan], Report], *, attempts: int = 300) -> Report:

@@ -18,9 +18,9 @@ from benchmarks import load, works
 from benchmarks.contender import HOST
 from benchmarks.side import Command, serve, usage
 from orbit_lite import NodeId, OrbitClient, OrbitNode, actor
+from orbit_lite.node.services.actors import peer
+from orbit_lite.node.services.actors.peer import INVOKE
 from orbit_lite.rpc import Channel
-from orbit_lite.services.actors import peer
-from orbit_lite.services.actors.peer import INVOKE
 from orbit_proto.orbit import lite
 
 HOME = NodeId("home")

@@ -13,7 +13,7 @@ from benchmarks.actors.burst import HOT
 from benchmarks.served import serving
 from benchmarks.side import serve
 from orbit_lite import ActorContext, InvocationFailed, WorkflowRun, actor, workflow
-from orbit_lite._runtime.pauses import limit_pauses
+from orbit_lite._base.runtime.pauses import limit_pauses
 
 IN_FLIGHT = 64
 #: Seconds between two calls of other actors.

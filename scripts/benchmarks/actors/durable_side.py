@@ -22,10 +22,10 @@ from benchmarks import load, works
 from benchmarks.contender import HOST
 from benchmarks.side import Command, serve, usage
 from orbit_lite import ActorContext, NodeId, OrbitClient, OrbitNode, actor
-from orbit_lite._runtime.pauses import compile_early, limit_pauses
-from orbit_lite._store.layers import Recent
-from orbit_lite._store.sqlite.tables import SqliteTables, dump_head
+from orbit_lite._base.runtime.pauses import compile_early, limit_pauses
 from orbit_lite.actors import ActorAccess
+from orbit_lite.actors.store.layers import Recent
+from orbit_lite.actors.store.sqlite.tables import SqliteTables, dump_head
 
 _Account = TypeVar("_Account")
 

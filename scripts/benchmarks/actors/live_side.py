@@ -19,10 +19,10 @@ from benchmarks import load, works
 from benchmarks.contender import HOST
 from benchmarks.side import serve
 from orbit_lite import ActorContext, AddressableReference, ConnectionPool, OrbitClient, OrbitNode, actor
-from orbit_lite._runtime.pauses import limit_pauses
-from orbit_lite.model._json_values import parse_result
-from orbit_lite.model._updates import Topic
-from orbit_lite.services._subscribing import subscribe_at
+from orbit_lite._base.runtime.pauses import limit_pauses
+from orbit_lite.actors.model.json_values import parse_result
+from orbit_lite.actors.model.updates import Topic
+from orbit_lite.node.services.subscribing import subscribe_at
 
 PLAIN_IN_FLIGHT = 64
 

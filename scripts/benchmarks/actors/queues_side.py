@@ -15,7 +15,7 @@ from benchmarks.actors.queues import CONCURRENCY
 from benchmarks.served import serving
 from benchmarks.side import Command, resident, serve
 from orbit_lite import ActorContext, Queue, WorkflowRun, actor, workflow
-from orbit_lite._runtime.pauses import limit_pauses
+from orbit_lite._base.runtime.pauses import limit_pauses
 
 IN_FLIGHT, TENANTS = 64, 8
 

@@ -25,7 +25,7 @@ from benchmarks.actors import STEPS
 from benchmarks.relays import HOST
 from benchmarks.served import PATIENCE
 from benchmarks.side import serve
-from orbit_lite.testing._ports import reserve
+from orbit_lite.testing.ports import reserve
 
 job = restate.Workflow("Job")
 

@@ -21,8 +21,8 @@ from benchmarks import works
 from benchmarks.contender import HOST
 from benchmarks.side import Command, serve, usage
 from orbit_lite import DurableDict, DurableList, Indexed, OrbitError, OrbitNode, actor, read_only
-from orbit_lite._runtime.pauses import limit_pauses
-from orbit_lite._store.machine import ACTORS
+from orbit_lite._base.runtime.pauses import limit_pauses
+from orbit_lite.actors.store.machine import ACTORS
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_proto.orbit import lite

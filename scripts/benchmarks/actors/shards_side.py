@@ -17,7 +17,7 @@ from typing import Any
 from benchmarks import load
 from benchmarks.side import Command, serve
 from orbit_lite import OrbitClient, OrbitNode, actor
-from orbit_lite._runtime.pauses import limit_pauses
+from orbit_lite._base.runtime.pauses import limit_pauses
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.shards import shard_of

@@ -36,8 +36,10 @@ STAGES = {
     "log": ("orbit_lite/storage/", "raft/store_thread"),
     "messages of members": ("services/raft/", "converters/raft", "raft/exchange"),
     "Raft": ("orbit_lite/raft/",),
-    "journal and records": ("_store/",),
-    "actors and client": tuple(f"orbit_lite/{name}/" for name in ("actors", "durable", "values", "client", "services")),
+    "journal and records": ("actors/store/",),
+    "actors and client": tuple(
+        f"orbit_lite/{name}/" for name in ("actors", "node/client", "node/services", "services")
+    ),
     "gRPC and HTTP/2": ("orbit_lite/rpc/", "orbit_lite/http2/", "hpack"),
     "event loop and threads": ("asyncio/", "selectors", "threading", "concurrent/", "queue"),
 }

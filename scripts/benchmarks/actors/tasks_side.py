@@ -23,7 +23,7 @@ from benchmarks.processes import SideFailed
 from benchmarks.relays import HOST
 from benchmarks.side import serve
 from orbit_lite import ActorContext, Job, Jobs, OrbitClient, Queue, actor, workflow
-from orbit_lite.testing._ports import reserve
+from orbit_lite.testing.ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres
 
 #: Enqueues the task of a number, with a text.

@@ -11,7 +11,7 @@ from benchmarks.actors import STEPS
 from benchmarks.actors.job import Job
 from benchmarks.served import serving
 from benchmarks.side import Command, serve
-from orbit_lite._runtime.pauses import limit_pauses
+from orbit_lite._base.runtime.pauses import limit_pauses
 
 
 class Side:

@@ -27,9 +27,9 @@ from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, Run, Step
 from benchmarks.served import PATIENCE
 from orbit_lite import Channel, OrbitClient
-from orbit_lite._demo.cluster import NodeProcess
-from orbit_lite.testing._ports import reserve
+from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.testing.etcd import LocalEtcd
+from orbit_lite.testing.ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 

@@ -25,8 +25,8 @@ from benchmarks.contender import HOST
 from benchmarks.side import serve
 from orbit_lite import Channel, OrbitError
 from orbit_lite.services import RaftAdminClient
-from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.etcd import LocalEtcd
+from orbit_lite.testing.ports import reserve
 
 T = TypeVar("T")
 

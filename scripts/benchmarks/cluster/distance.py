@@ -25,7 +25,7 @@ from benchmarks.run import OURS, Run, Step
 from orbit_lite import GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, start_raft_server
 from orbit_lite.rpc import Channel
 from orbit_lite.storage import SqliteLogStore
-from orbit_lite.testing._errors import ClusterFailed
+from orbit_lite.testing.errors import ClusterFailed
 from orbit_lite.testing.etcd import LocalEtcd
 from raft_processes.service import MACHINE
 from relay import Relay

@@ -20,7 +20,7 @@ from pathlib import Path
 from benchmarks.contender import HOST
 from benchmarks.processes import ROOT, Contender, Process, SideFailed, busy, cpu_of
 from benchmarks.run import COMPILING, OURS, Run, Step
-from orbit_lite.testing._errors import ClusterFailed
+from orbit_lite.testing.errors import ClusterFailed
 from orbit_lite.testing.etcd import LocalEtcd
 from raft_processes.cluster import ProcessCluster
 

@@ -1,6 +1,6 @@
 """A large structured message: the client builds 250 rows, the server returns them, and the client reads every field.
 
-It measures the fast path `codec._rows`, which the nested messages of other scenarios do not take.
+It measures the fast path `codec.rows`, which the nested messages of other scenarios do not take.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ import betterproto.lib.google.protobuf as pb
 
 from benchmarks import works
 from benchmarks.contender import HOST, BenchClient, BenchServer
-from orbit_lite._generator.modules import files_of
+from orbit_lite.cli.generator.modules import files_of
 from orbit_lite.codec import encode
 from orbit_lite.codec.json import from_json
 from orbit_lite.rpc import Channel, Server

@@ -17,8 +17,8 @@ from pathlib import Path
 from benchmarks.contender import CERTIFICATES, HOST
 from benchmarks.processes import Contender, Pair
 from benchmarks.run import OURS, REFERENCE, Run, Step
-from orbit_lite.security._signing.tools import sign
 from orbit_lite.security.certificates import Subject
+from orbit_lite.security.signing.tools import sign
 
 CALLS, TYPICAL = "tiny, 16 in flight", "typical, 16 in flight"
 CONNECTIONS, WHOLE = "new connections, 8 at once", "new connections, 8 at once, whole handshakes"

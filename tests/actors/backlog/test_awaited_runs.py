@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from orbit_lite import InvocationFailed, Queue, actor, workflow
-from orbit_lite._actors.backlog import admission
+from orbit_lite.actors.backlog import admission
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 begun = Counter()

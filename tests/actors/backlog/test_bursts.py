@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import InvocationFailed, OverloadedError, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.backlog import admission, pacing
+from orbit_lite.actors.backlog import admission, pacing
 from orbit_lite.errors import Executed
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -170,7 +170,7 @@ async def test_one_signal_wakes_many_parents_whose_children_share_an_actor(orbit
 @pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
 @virtual_time
 async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.workflows.activation.intake._LONG_BACKLOG", 1)
+    monkeypatch.setattr("orbit_lite.actors.workflows.activation.intake._LONG_BACKLOG", 1)
     await asyncio.gather(*(orbit.launch(orbit.actor(Order, n).buy, "call", 1) for n in range(6)))
     await asyncio.sleep(0.5)
     launches = [asyncio.ensure_future(orbit.launch(orbit.actor(Order, n).buy, "call", 0)) for n in range(40)]

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import OrbitError, OrbitNode, actor, workflow
 from orbit_lite.actors import ActorConfig
-from orbit_lite.converters.actors import write_call
+from orbit_lite.actors.wire.calls import write_call
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import AddressableReference, Key
 from orbit_lite.rpc import Channel
@@ -177,7 +177,7 @@ async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit):
 @virtual_time
 async def test_a_step_that_holds_the_only_place_does_not_wait_for_ever(monkeypatch):
     limit_nodes(monkeypatch, max_addressables=1)
-    monkeypatch.setattr("orbit_lite._actors.dispatch.PRESUMED_DEADLOCK", 20)
+    monkeypatch.setattr("orbit_lite.actors.dispatch.PRESUMED_DEADLOCK", 20)
     async with MemoryNode(actors=[Shop, Resident]) as node:
         with pytest.raises(OrbitError, match="OverloadedError"):
             await node.actor(Shop, 0, timeout=30).do("visit", [], False)

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import InvocationFailed, Jobs, OrbitNode, actor, workflow
-from orbit_lite._actors.calls import home_loop
-from orbit_lite._store import entry_limit
-from orbit_lite._store.journal import Journal
 from orbit_lite.actors import ActorConfig
+from orbit_lite.actors.calls import home_loop
+from orbit_lite.actors.store import entry_limit
+from orbit_lite.actors.store.journal import Journal
 from orbit_lite.directory.replicated.directory import PlacementUnavailable, ReplicatedDirectory
 from orbit_lite.node import NodeConfig
 from orbit_lite.testing import MemoryCluster, virtual_time

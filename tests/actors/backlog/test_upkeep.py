@@ -8,11 +8,11 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import Executed, OverloadedError, actor, workflow
-from orbit_lite._actors.backlog import waits
-from orbit_lite._actors.workflows.activation import recoveries
-from orbit_lite._actors.workflows.control.actor_runs import runs_in
-from orbit_lite._actors.workflows.control.operations import Operations
-from orbit_lite._store.journal import Journal
+from orbit_lite.actors.backlog import waits
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.workflows.activation import recoveries
+from orbit_lite.actors.workflows.control.actor_runs import runs_in
+from orbit_lite.actors.workflows.control.operations import Operations
 from orbit_lite.model.records import RUNNING_RUN_DUES
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -392,7 +392,7 @@ async def test_runs_that_are_slow_to_wake_keep_further_runs_on_disk(node, monkey
         counts["wakes"] += 1
         await asyncio.sleep(20)
 
-    monkeypatch.setattr("orbit_lite._actors.scheduled.deliveries._AT_ONCE", 4)
+    monkeypatch.setattr("orbit_lite.actors.scheduled.deliveries._AT_ONCE", 4)
     monkeypatch.setattr(Operations, "when_due", slow_wake)
     await launch(node, "nap", range(100))
     await asyncio.sleep(35)

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.call import current_call
-from orbit_lite._actors.calls.in_flight import CALL_SIZE
 from orbit_lite.actors import ActorConfig, ActorContext, ActorSystem, actor
+from orbit_lite.actors.call import current_call
+from orbit_lite.actors.calls.in_flight import CALL_SIZE
 from orbit_lite.directory import Placement
 from orbit_lite.errors import InvocationFailed, OrbitError, OverloadedError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, Json, NodeId

@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 import pytest
 
-from orbit_lite._actors.calls.handoff import values_of
+from orbit_lite.actors.calls.handoff import values_of
 
 Put = Callable[[int], Awaitable[None]]
 

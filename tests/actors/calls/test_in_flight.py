@@ -5,8 +5,8 @@ import math
 
 import pytest
 
-from orbit_lite._actors.call import ActorCall, Stage
-from orbit_lite._actors.calls.in_flight import CALL_SIZE, InFlight
+from orbit_lite.actors.call import ActorCall, Stage
+from orbit_lite.actors.calls.in_flight import CALL_SIZE, InFlight
 from orbit_lite.errors import OverloadedError, TimeoutError
 from orbit_lite.model import AddressableReference, NodeId
 

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.mailbox import Mailbox, MailboxState
+from orbit_lite.actors.call import ActorCall
+from orbit_lite.actors.mailbox import Mailbox, MailboxState
 from orbit_lite.errors import Executed, InternalError, OverloadedError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.participation import TransactionContext

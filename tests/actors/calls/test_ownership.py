@@ -7,8 +7,8 @@ from collections.abc import AsyncGenerator, Callable
 
 import pytest
 
-from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite.actors import ActorConfig, ActorContext, ActorSystem, actor
+from orbit_lite.actors.calls.ownership import Ownership
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, LeaseExpired, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 from tests import needs

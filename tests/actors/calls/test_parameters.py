@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, actor, workflow
-from orbit_lite._actors.calls.parameters import binding_for
-from orbit_lite._actors.scheduled.schedule import arguments_for
-from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
-from orbit_lite._values.methods import TAKES_KEYWORDS, Method
+from orbit_lite.actors.calls.parameters import binding_for
+from orbit_lite.actors.scheduled.schedule import arguments_for
+from orbit_lite.actors.values.arguments import parse_arguments, render_arguments, split_stamps
+from orbit_lite.actors.values.methods import TAKES_KEYWORDS, Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests.actors.test_changed_classes import findings_of

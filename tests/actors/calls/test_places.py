@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from orbit_lite._actors.calls.places import Places
+from orbit_lite.actors.calls.places import Places
 
 LIMIT = 60_000  # 1,000 newcomers a second
 

@@ -6,16 +6,16 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import InvocationFailed, Queue, actor, workflow
-from orbit_lite._actors.backlog.waits import Waits, current_waits
-from orbit_lite._actors.call import Stage, current_call
-from orbit_lite._actors.calls.probation import Probation
-from orbit_lite._runtime.futures import Batched
+from orbit_lite._base.runtime.futures import Batched
+from orbit_lite.actors.backlog.waits import Waits, current_waits
+from orbit_lite.actors.call import Stage, current_call
+from orbit_lite.actors.calls.probation import Probation
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
-from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.retries import GIVEN_UP
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.settings._known_folders import crash_file
+from orbit_lite.node.settings.known_folders import crash_file
 from orbit_lite.testing import MemoryNode, virtual_time
 
 

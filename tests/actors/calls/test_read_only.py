@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.mailbox import Mailbox
 from orbit_lite.actors import ActorSystem, actor, read_only
+from orbit_lite.actors.call import ActorCall
+from orbit_lite.actors.mailbox import Mailbox
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference
 

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from orbit_lite._actors.calls.routing import MAX_FORWARDS, Forward, route
+from orbit_lite.actors.calls.routing import MAX_FORWARDS, Forward, route
 from orbit_lite.errors import AddressableNotFound
 from orbit_lite.model import AddressableReference, NodeId
 

@@ -13,7 +13,7 @@ from typing import Annotated, Final, Generic, TypeVar
 import pytest
 
 from orbit_lite import ConfigurationError, DurableDict, DurableList, InvocationFailed, OrbitNode, actor, read_only
-from orbit_lite.cli._backup.stores import backup
+from orbit_lite.cli.backup.stores import backup
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member

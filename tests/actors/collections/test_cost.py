@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
-from orbit_lite._actors.turns.tracking import Tracked
+from orbit_lite.actors.turns.tracking import Tracked
 
 
 @contextmanager

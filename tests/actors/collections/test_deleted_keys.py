@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from orbit_lite import DurableDict, OrbitNode, actor
-from orbit_lite._actors.collections import dict as _dict
+from orbit_lite.actors.collections import dict as _dict
 
 SECRET = "first@example.org"
 

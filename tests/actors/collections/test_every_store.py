@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, UniqueViolation
-from orbit_lite._demo.cluster import Cluster
+from orbit_lite.cli.demo.cluster import Cluster
 
 pytestmark = pytest.mark.real_loop
 

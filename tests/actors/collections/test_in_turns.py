@@ -8,11 +8,11 @@ from typing import Annotated
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed, Unique, actor, read_only
-from orbit_lite._actors.collections import access as _access
-from orbit_lite._actors.turns.tracking import Tracked
+from orbit_lite.actors.collections import access as _access
+from orbit_lite.actors.turns.tracking import Tracked
 from orbit_lite.errors import CommitRefused, OverloadedError, StateUnavailable, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
-from orbit_lite.model._rows import GetActors
+from orbit_lite.model.rows import GetActors
 from orbit_lite.testing import MemoryCluster, virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -346,7 +346,7 @@ async def test_a_scan_skips_the_items_that_are_dropped_meanwhile(chat):
 @pytest.mark.parametrize("page", [1, 2])
 @virtual_time
 async def test_a_scan_finds_a_deleted_row_that_is_back_when_its_next_page_comes(chat, is_reversed, page, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.collections.access._GROWTH", 4)  # so the scan has a third page
+    monkeypatch.setattr("orbit_lite.actors.collections.access._GROWTH", 4)  # so the scan has a third page
     read, pages = chat.records.read, []
 
     async def script(me):

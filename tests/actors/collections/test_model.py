@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed, actor
-from orbit_lite._actors.collections import access as _access
+from orbit_lite.actors.collections import access as _access
 from orbit_lite.testing import MemoryNode
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import DurableDict, InvocationFailed, OrbitNode, actor, read_only
-from orbit_lite._actors.turns import tracking
+from orbit_lite.actors.turns import tracking
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing import virtual_time
 

@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
-from orbit_lite._actors.turns import tracking
+from orbit_lite.actors.turns import tracking
 from orbit_lite.errors import ClusterError
 from orbit_lite.testing import virtual_time
 

@@ -22,13 +22,13 @@ from orbit_lite import (
     UniqueViolation,
     actor,
 )
-from orbit_lite._actors.indexes import filler as _filler
-from orbit_lite._actors.indexes.fields import Indexes
-from orbit_lite._actors.queries import search as _search
-from orbit_lite._store.prepared import PREPARED
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors.indexes import filler as _filler
+from orbit_lite.actors.indexes.fields import Indexes
+from orbit_lite.actors.queries import search as _search
+from orbit_lite.actors.store.prepared import PREPARED
 from orbit_lite.model import TransactionOperation
-from orbit_lite.model._rows import ScanIndex
+from orbit_lite.model.rows import ScanIndex
 from orbit_lite.testing import MemoryCluster, virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.quick]

@@ -7,7 +7,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 import pytest
 
 from orbit_lite import InvalidQuery, OrbitNode
-from orbit_lite._actors.queries import paging, search
+from orbit_lite.actors.queries import paging, search
 from orbit_lite.testing import virtual_time
 from tests.actors.collections.test_cost import counted_lines
 from tests.actors.queries.test_query import Order, Sale

@@ -25,7 +25,7 @@ from orbit_lite import (
     actor,
     blocking,
 )
-from orbit_lite._actors.queries import search as _search
+from orbit_lite.actors.queries import search as _search
 from orbit_lite.model import AddressableReference, Int32Key
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time

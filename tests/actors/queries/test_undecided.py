@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import DurableList, Unique, UniqueViolation, actor
-from orbit_lite.background import create_task
+from orbit_lite._base.background import create_task
 from orbit_lite.errors import CommitRefused, Executed, TimeoutError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryNode, virtual_time

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from orbit_lite import Queue, actor
-from orbit_lite._actors.queues.actor import QueueActor
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE
+from orbit_lite.actors.queues.actor import QueueActor
+from orbit_lite.actors.queues.declaring import QUEUE_TYPE
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.messages import WORKFLOW

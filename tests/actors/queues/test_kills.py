@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite._demo.cluster import Cluster
+from orbit_lite.cli.demo.cluster import Cluster
 from tests.actors.queues.queued_worker import Worker
 
 JOBS, KEYS, PATIENCE = 30, 3, 120.0

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite import Queue, actor, workflow
-from orbit_lite._actors.queues.scheduler import Scheduler
+from orbit_lite.actors.queues.scheduler import Scheduler
 from orbit_lite.errors import InvocationFailed, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode
 from tests.actors.queues.test_queues import Seen, finish, jobs, launch, left_in

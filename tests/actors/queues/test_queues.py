@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import Queue, actor, workflow
-from orbit_lite._actors.queues import audit
-from orbit_lite._actors.queues.listing import list_queues
-from orbit_lite._actors.queues.scheduler import Scheduler
-from orbit_lite._actors.runs.layout import QUEUE
-from orbit_lite._actors.scheduled.deliveries import Deliveries
-from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
-from orbit_lite._store.journal import Journal
+from orbit_lite.actors.queues import audit
+from orbit_lite.actors.queues.listing import list_queues
+from orbit_lite.actors.queues.scheduler import Scheduler
+from orbit_lite.actors.runs.layout import QUEUE
+from orbit_lite.actors.scheduled.deliveries import Deliveries
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.workflows.control.dequeuing import Dequeuing
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from orbit_lite import ActorContext, actor, workflow
-from orbit_lite._actors.runs.problems import Problem, problem_of_paused, problem_of_waiting
-from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._values.changes.stamps import UNDECIDED
+from orbit_lite.actors.runs.problems import Problem, problem_of_paused, problem_of_waiting
+from orbit_lite.actors.runs.rows import RunRow
+from orbit_lite.actors.values.changes.stamps import UNDECIDED
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = pytest.mark.real_loop

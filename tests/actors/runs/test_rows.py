@@ -3,8 +3,8 @@
 import json
 from dataclasses import dataclass
 
-from orbit_lite._actors.runs.rows import Retry, RunRow, Signal, StepRow
-from orbit_lite._actors.runs.states import RunState, StepKind, StepState
+from orbit_lite.actors.runs.rows import Retry, RunRow, Signal, StepRow
+from orbit_lite.actors.runs.states import RunState, StepKind, StepState
 
 
 @dataclass

@@ -2,8 +2,8 @@
 
 import pytest
 
-from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.runs.states import (
+from orbit_lite.actors.runs.rows import RunRow
+from orbit_lite.actors.runs.states import (
     ENDED,
     OUTCOMES,
     RUN_TRANSITIONS,

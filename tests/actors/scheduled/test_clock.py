@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode, actor
-from orbit_lite._actors.scheduled.clock import TOLERANCE_MS, Clock, Reading
-from orbit_lite.node.cluster._timekeeper import Timekeeper
+from orbit_lite.actors.scheduled.clock import TOLERANCE_MS, Clock, Reading
+from orbit_lite.node.cluster.timekeeper import Timekeeper
 
 pytestmark = pytest.mark.real_loop
 
@@ -24,8 +24,8 @@ def time_by(own: int, *others: Reading) -> int:
     clock = Clock()
     clock.readings = dict(enumerate(others))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("orbit_lite._actors.scheduled.clock.unix_ms", lambda: own)
-        patch.setattr("orbit_lite._actors.scheduled.clock.monotonic_ms", lambda: 0)
+        patch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", lambda: own)
+        patch.setattr("orbit_lite.actors.scheduled.clock.monotonic_ms", lambda: 0)
         return clock.now()
 
 
@@ -70,7 +70,7 @@ async def test_a_leader_whose_clock_jumps_ahead_makes_no_call_early(tmp_path, mo
         await alarm.set("in an hour", 3600)
         while not (leader._clock.readings and other._clock.readings):  # noqa: ASYNC110
             await asyncio.sleep(0.02)
-        monkeypatch.setattr("orbit_lite._actors.scheduled.clock.unix_ms", lambda: time.time_ns() // 1_000_000 + DAY)
+        monkeypatch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", lambda: time.time_ns() // 1_000_000 + DAY)
         await alarm.set("now", 0)
         while not await alarm.rung():  # noqa: ASYNC110
             await asyncio.sleep(0.02)
@@ -80,8 +80,8 @@ async def test_a_leader_whose_clock_jumps_ahead_makes_no_call_early(tmp_path, mo
 
 async def test_a_node_that_begins_to_lead_reads_the_clocks_that_the_directory_does_not_list(monkeypatch):
     async with OrbitNode(port=0) as leader, OrbitNode(port=0) as follower:
-        monkeypatch.setattr("orbit_lite.node.cluster._timekeeper._PATIENCE", 30.0)
-        monkeypatch.setattr("orbit_lite._actors.scheduled.clock.unix_ms", lambda: time.time_ns() // 1_000_000 + DAY)
+        monkeypatch.setattr("orbit_lite.node.cluster.timekeeper._PATIENCE", 30.0)
+        monkeypatch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", lambda: time.time_ns() // 1_000_000 + DAY)
         clock, followers = Clock(), {follower.node_id: follower.url}
         await Timekeeper(leader.node_id, clock, leader.directory, leader.pool, lambda: followers).catch_up()
         assert clock.now() < time.time() * 1000 + DAY / 2

@@ -13,10 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import ActorContext, OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.scheduled.plans import Plan, has_fired, with_fired
-from orbit_lite._store.entry import read_entry
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import RecordsMachine
+from orbit_lite.actors.scheduled.plans import Plan, has_fired, with_fired
+from orbit_lite.actors.store.entry import read_entry
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 from orbit_proto.orbit import lite
 
@@ -119,7 +119,7 @@ class World:
 @pytest.fixture(params=["running", "restart"])
 def world(request, monkeypatch):
     world = World(MemoryCluster(1), restarts=request.param == "restart")
-    monkeypatch.setattr("orbit_lite._actors.scheduled.clock.unix_ms", world.now_ms)
+    monkeypatch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", world.now_ms)
     return world
 
 
@@ -225,7 +225,7 @@ def test_a_run_that_was_running_goes_on_after_a_restart(monkeypatch, end):
     if end == "crash":
         world = World(MemoryCluster(1, actors=[Worker]), restarts=True)
         world.ahead = 8 * HOUR
-        monkeypatch.setattr("orbit_lite._actors.scheduled.clock.unix_ms", world.now_ms)
+        monkeypatch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", world.now_ms)
         world.cluster.play(crash(world))
     else:
         node = MemoryNode(actors=[Worker])
@@ -351,7 +351,7 @@ async def test_a_repeating_call_in_a_database_goes_on(database_url, monkeypatch)
     events = Events()
     cls = jobs(events)
     ahead = 8 * HOUR
-    monkeypatch.setattr("orbit_lite._actors.scheduled.clock.unix_ms", lambda: int(1000 * (time.time() + ahead)))
+    monkeypatch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", lambda: int(1000 * (time.time() + ahead)))
     async with OrbitNode(port=0, state=database_url, actors=[cls]) as node:
         await node.actor(cls, "a").arm("x", every="1s")
         ahead = 0

@@ -10,16 +10,16 @@ from unittest.mock import Mock
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._actors.scheduled import deliveries as deliveries_module
-from orbit_lite._actors.workflows.deliveries import Deliveries
-from orbit_lite._admin.data.records import RecordsAdministration
-from orbit_lite._admin.page.actions import perform
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.scheduled import deliveries as deliveries_module
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.workflows.deliveries import Deliveries
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import AddressableReference, InvocationRequest, LaterCall
-from orbit_lite.model._retries import SCHEDULED_ATTEMPTS as ATTEMPTS
 from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.model.retries import SCHEDULED_ATTEMPTS as ATTEMPTS
+from orbit_lite.node.admin.data.records import RecordsAdministration
+from orbit_lite.node.admin.page.actions import perform
 from orbit_lite.raft import StoreFailed
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.quick]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_lite._actors.scheduled.problems import CallProblem, read_problem, write_problem
+from orbit_lite.actors.scheduled.problems import CallProblem, read_problem, write_problem
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, TimeoutError
 
 

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_lite import ConfigurationError, OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.workflows import catalog as declared
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors.workflows import catalog as declared
 from orbit_lite.model import KeyKind
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 

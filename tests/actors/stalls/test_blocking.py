@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, blocking, read_only
+from orbit_lite._base.background import create_task
 from orbit_lite.actors import ActorConfig
-from orbit_lite.background import create_task
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, TimeoutError, TransactionAborted
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 

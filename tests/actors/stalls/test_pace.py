@@ -8,7 +8,7 @@ import time
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
-from orbit_lite.background import _gil
+from orbit_lite._base.background import gil
 
 running = set()
 CROWD = 8
@@ -55,20 +55,20 @@ class Import:
 @pytest.mark.real_loop
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="only in CPython does `sum` keep the GIL")
 async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog, monkeypatch):
-    monkeypatch.setattr(_gil, "_gil_holder", [])
+    monkeypatch.setattr(gil, "_gil_holder", [])
     size = size_for(0.2)
     async with OrbitNode(port=0, actors=[Import]) as node:
         run = await node.launch(node.actor(Import, "a").load, size)
         assert max(await run.result(150)) <= 4
     [warning] = [message for message in caplog.messages if "computes on a thread" in message]
     assert warning.startswith("the step 'parse' of ")
-    assert _gil.gil_problem().startswith("the step 'parse' of ")
+    assert gil.gil_problem().startswith("the step 'parse' of ")
 
 
 @pytest.mark.real_loop
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="only in CPython does `sum` keep the GIL")
 async def test_a_delay_is_forgotten_once_the_loop_is_on_time(caplog, monkeypatch):
-    monkeypatch.setattr(_gil, "_gil_holder", [])
+    monkeypatch.setattr(gil, "_gil_holder", [])
     async with OrbitNode(port=0, actors=[Import]) as node:
         await node.actor(Import, "a").fetch([size_for(0.3)])
         crowded = asyncio.ensure_future(node.actor(Import, "a").fetch([0] * CROWD))

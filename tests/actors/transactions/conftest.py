@@ -12,14 +12,14 @@ from typing import Any, TypeVar
 
 import pytest
 
-from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem
+from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.directory import Placement
 from orbit_lite.errors import CommitRefused, ConnectError, OrbitError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId, Outcome
 from orbit_lite.model.participation import Trail, TransactionContext
 from orbit_lite.model.records import Change, ChangeSet, Life, TransactionEnd
-from orbit_lite.testing.simulation._kernel.process import repeatable
+from orbit_lite.testing.simulation.kernel.process import repeatable
 
 pytestmark = pytest.mark.pypy
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.transactions.coordinator import Coordinator, State, is_abandoned
+from orbit_lite.actors.transactions.coordinator import Coordinator, State, is_abandoned
 from orbit_lite.errors import Executed, InternalError, Status, TransactionAborted
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.participation import Held, TransactionContext

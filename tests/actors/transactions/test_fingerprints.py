@@ -11,9 +11,9 @@ from uuid import UUID
 import pytest
 
 from orbit_lite import IdempotencyKeyReused
-from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.transactions.fingerprints import Fingerprints
-from orbit_lite._actors.workers import worker_step_key
+from orbit_lite.actors.call import ActorCall, current_call
+from orbit_lite.actors.transactions.fingerprints import Fingerprints
+from orbit_lite.actors.workers import worker_step_key
 from orbit_lite.model import AddressableReference
 
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.reference import ActorAccess
-from orbit_lite._actors.transactions.running import run_transaction
+from orbit_lite.actors.reference import ActorAccess
+from orbit_lite.actors.transactions.running import run_transaction
 from orbit_lite.errors import ConnectError, InvocationFailed, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import AddressableReference, Json, Outcome
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_lite._actors.turns.activation import Activation
+from orbit_lite.actors.turns.activation import Activation
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import ANSWERS_KEPT, Change, Life
 

@@ -18,7 +18,7 @@ from orbit_lite import (
     actor,
     read_only,
 )
-from orbit_lite._actors.idempotency import keyed_id, reservation_id
+from orbit_lite.actors.idempotency import keyed_id, reservation_id
 from orbit_lite.model.records import ANSWERS_KEPT, is_scheduled
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 

@@ -15,10 +15,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, actor, read_only
-from orbit_lite._actors.state import StateCodec
-from orbit_lite._actors.turns.background import BackgroundTasks
-from orbit_lite._values.purity import is_pure
-from orbit_lite._values.snapshot import Snapshot, snapshot_of
+from orbit_lite.actors.state import StateCodec
+from orbit_lite.actors.turns.background import BackgroundTasks
+from orbit_lite.actors.values.purity import is_pure
+from orbit_lite.actors.values.snapshot import Snapshot, snapshot_of
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests import needs
 

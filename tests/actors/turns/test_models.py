@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_lite import actor
-from orbit_lite._actors.proxy import proxy_to
+from orbit_lite.actors.proxy import proxy_to
 from orbit_lite.errors import InvocationFailed, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryNode

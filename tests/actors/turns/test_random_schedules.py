@@ -18,9 +18,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_lite.actors import ActorSystem, actor
+from orbit_lite.actors.model.json_values import parse_result
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
-from orbit_lite.model._json_values import parse_result
 from orbit_lite.testing.clock import run
 
 pytestmark = pytest.mark.same_everywhere

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import ActorContext, actor
-from orbit_lite._actors.call_ids import call_ids
+from orbit_lite.actors.call_ids import call_ids
 from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed
 from orbit_lite.model import AddressableReference, InvocationRequest
 from orbit_lite.testing import MemoryNode
@@ -47,8 +47,8 @@ def send(node, id, arguments="[1]", to="Account", method="add"):
 
 @pytest.mark.parametrize("to", ["Account", "Teller"])
 async def test_copies_in_any_order_and_across_restarts_get_the_first_answer(to, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.turns.repeats._FEW", 1)
-    monkeypatch.setattr("orbit_lite._actors.turns.repeats._MANY", 3)
+    monkeypatch.setattr("orbit_lite.actors.turns.repeats._FEW", 1)
+    monkeypatch.setattr("orbit_lite.actors.turns.repeats._MANY", 3)
     draw, answers = random.Random(1), {}
     callers = [*(call_ids() for _ in range(4)), (f"payment-{number}" for number in range(999))]
     ids = [next(draw.choice(callers)) for _ in range(120)]

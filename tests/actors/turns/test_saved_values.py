@@ -19,9 +19,9 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_lite import actor, read_only
-from orbit_lite._actors.state import show_state, state_type
-from orbit_lite._values.arguments import parse_arguments
-from orbit_lite._values.record import split_stamp
+from orbit_lite.actors.state import show_state, state_type
+from orbit_lite.actors.values.arguments import parse_arguments
+from orbit_lite.actors.values.record import split_stamp
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryNode

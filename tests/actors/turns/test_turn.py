@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite._actors.call import current_call
 from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor
+from orbit_lite.actors.call import current_call
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,
@@ -362,7 +362,7 @@ class GivesWay:
 async def test_a_method_that_would_run_again_follows_its_actor_that_has_left(
     host: Host, records: MemoryRecords, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite._actors.calls.serving._PAUSE", 100.0)
+    monkeypatch.setattr("orbit_lite.actors.calls.serving._PAUSE", 100.0)
     system = host(GivesWay, records=records)
     calling = start(system.ref("GivesWay", "a"), "try_again", timeout=1000.0)
     await asyncio.sleep(0.0001)

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
-from orbit_lite._actors.turns.frozen import freeze, thaw
-from orbit_lite.background import create_task
+from orbit_lite._base.background import create_task
+from orbit_lite.actors.turns.frozen import freeze, thaw
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time

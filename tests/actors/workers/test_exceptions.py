@@ -8,8 +8,8 @@ import traceback
 import pytest
 
 from orbit_lite import AddressableNotFound
-from orbit_lite._actors.workers.exceptions import pack_error, unpack_error
-from orbit_lite._actors.workers.pickling import pack, unpack
+from orbit_lite.actors.workers.exceptions import pack_error, unpack_error
+from orbit_lite.actors.workers.pickling import pack, unpack
 from tests.actors.workers.functions import Declined
 
 pytestmark = pytest.mark.pypy

@@ -16,8 +16,8 @@ from importlib.util import find_spec
 import pytest
 
 from orbit_lite import ConfigurationError, InvocationFailed, OrbitNode, actor, in_subprocess, workflow
-from orbit_lite._actors.workers import pool
 from orbit_lite.actors import ActorConfig
+from orbit_lite.actors.workers import pool
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests import needs
 from tests.actors.workers import functions

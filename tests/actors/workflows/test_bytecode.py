@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.workflows.replay.tasks.bytecode import cleanup_lines
+from orbit_lite.actors.workflows.replay.tasks.bytecode import cleanup_lines
 
 pytestmark = pytest.mark.pypy
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite import InvocationFailed, WorkflowCancelled, actor, workflow
-from orbit_lite.model._limits import LARGEST_RUN_VALUE
+from orbit_lite.actors.model.limits import LARGEST_RUN_VALUE
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import virtual_time
 

@@ -13,12 +13,12 @@ import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
 from orbit_lite import actor, workflow
-from orbit_lite._actors.calls import serving
-from orbit_lite._actors.threads.job import StepJobs
-from orbit_lite._actors.workflows.replay.replay import running_replay
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.sqlite.tables import SqliteTables
-from orbit_lite.fast import FAST
+from orbit_lite._base.fast import FAST
+from orbit_lite.actors.calls import serving
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.sqlite.tables import SqliteTables
+from orbit_lite.actors.threads.job import StepJobs
+from orbit_lite.actors.workflows.replay.replay import running_replay
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop

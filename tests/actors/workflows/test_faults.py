@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
-from orbit_lite._demo.cluster import Cluster
+from orbit_lite.cli.demo.cluster import Cluster
 from orbit_lite.testing import MemoryCluster
 
 pytestmark = pytest.mark.real_loop

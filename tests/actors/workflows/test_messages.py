@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from orbit_lite._actors.runs.links import ChildRun, Parent
-from orbit_lite._actors.runs.rows import Retry
-from orbit_lite._actors.workflows import messages
-from orbit_lite._actors.workflows.actions import Action, RunRequest
-from orbit_lite._actors.workflows.messages import Start, StartChild, Stop, StoppedChild
+from orbit_lite.actors.runs.links import ChildRun, Parent
+from orbit_lite.actors.runs.rows import Retry
+from orbit_lite.actors.workflows import messages
+from orbit_lite.actors.workflows.actions import Action, RunRequest
+from orbit_lite.actors.workflows.messages import Start, StartChild, Stop, StoppedChild
 from orbit_lite.errors import InvocationFailed
 
 PARENT = Parent("Order:s:7", "p", "signal")

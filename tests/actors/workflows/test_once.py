@@ -9,8 +9,8 @@ from typing import NamedTuple
 import pytest
 
 from orbit_lite import IdempotencyKeyReused, InvocationFailed, OrbitNode, actor, step_key
-from orbit_lite._actors.runs.reading import saved_run, saved_steps
-from orbit_lite._store.journal import Journal
+from orbit_lite.actors.runs.reading import saved_run, saved_steps
+from orbit_lite.actors.store.journal import Journal
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop

@@ -14,7 +14,7 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from orbit_lite import ClusterError, WorkflowCancelled, step_key
-from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite.actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.clock import run
 from tests.actors.workflows.conftest import Job, Node, findings_for
 

@@ -7,8 +7,8 @@ from typing import Annotated
 import pytest
 
 from orbit_lite import InvocationFailed, Unique, UniqueViolation, actor
-from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._store.journal import Journal
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.workflows.execution.ledger import Ledger
 from orbit_lite.errors import CommitRefused, StateUnknown
 from orbit_lite.testing import virtual_time
 

@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import InvocationFailed, ParseError, RunNotFound, WorkflowCancelled, step_key
-from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop

@@ -8,8 +8,8 @@ import pytest
 
 import orbit_lite
 from orbit_lite import ConfigurationError, InvocationFailed, Status, WorkflowCancelled, actor, step_key, workflow
-from orbit_lite._actors.runs import spaces as _runs
-from orbit_lite.model._rows import GetActors, ScanRows
+from orbit_lite.actors.runs import spaces as _runs
+from orbit_lite.model.rows import GetActors, ScanRows
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = pytest.mark.real_loop

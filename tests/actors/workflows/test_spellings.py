@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite.actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.clock import run
 from tests.actors.workflows.conftest import Account, Cluster, Node
 from tests.actors.workflows.test_late_cancels import fail

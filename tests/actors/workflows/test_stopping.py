@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
-from orbit_lite._actors.workflows.control.stopping import Spreading
+from orbit_lite.actors.workflows.control.stopping import Spreading
 from orbit_lite.model import LaterCall
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import virtual_time
@@ -94,8 +94,8 @@ async def test_a_method_or_transaction_times_out_rather_than_return_early(cluste
 
 @pytest.mark.slow
 async def test_so_does_the_transaction_of_a_client(never_spreads, monkeypatch):
-    monkeypatch.setattr("orbit_lite.services.transactions.coordination.current_deadline", lambda: None)
-    monkeypatch.setattr("orbit_lite.services.transactions.coordination._AFTERWARDS", 0.05)
+    monkeypatch.setattr("orbit_lite.node.services.transactions.coordination.current_deadline", lambda: None)
+    monkeypatch.setattr("orbit_lite.node.services.transactions.coordination._AFTERWARDS", 0.05)
     node = OrbitNode(port=0)
     node.register(Job, scripts={"hold": hold, "cancel": cancel})
     async with node, OrbitClient(node.url) as client:

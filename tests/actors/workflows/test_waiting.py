@@ -10,8 +10,8 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import InvocationFailed, SerializationError, WorkflowCancelled
-from orbit_lite._actors.workflows.activation import inbox
-from orbit_lite._actors.workflows.execution import executions
+from orbit_lite.actors.workflows.activation import inbox
+from orbit_lite.actors.workflows.execution import executions
 from orbit_lite.testing import virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]

@@ -22,14 +22,14 @@ from orbit_lite import (
     read_only,
     workflow,
 )
-from orbit_lite._admin.data import exporting as _export
-from orbit_lite._admin.data import fences as _fences
-from orbit_lite._admin.data import importing as _import
-from orbit_lite._admin.data.editor import Edit, Session
-from orbit_lite._store import dump as _dump
-from orbit_lite.cli._asking import remote
-from orbit_lite.cli._data.transfer import import_file
+from orbit_lite.actors.store import dump as _dump
+from orbit_lite.cli.asking import remote
+from orbit_lite.cli.data.transfer import import_file
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
+from orbit_lite.node.admin.data import exporting as _export
+from orbit_lite.node.admin.data import fences as _fences
+from orbit_lite.node.admin.data import importing as _import
+from orbit_lite.node.admin.data.editor import Edit, Session
 from orbit_proto.orbit import lite
 
 

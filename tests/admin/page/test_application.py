@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin.page.application import Application
+from orbit_lite.node.admin.page.application import Application
 from orbit_lite.telemetry import Sample
 
 pytestmark = pytest.mark.quick

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._admin.page.callers import is_from_elsewhere, is_our_name
+from orbit_lite.node.admin.page.callers import is_from_elsewhere, is_our_name
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
-from orbit_lite._demo.cluster import NodeProcess
 from orbit_lite.cli.demo.bank import Account
+from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.model import AddressableReference
 from tests import needs
 from tests.admin.page.visitor import Visitor

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Int32Key, NoKey, Role
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.signing.tools import can_sign
 from tests.admin.page.visitor import Visitor
 from tests.browser import CHROMIUM, Browser
 

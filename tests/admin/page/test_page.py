@@ -15,7 +15,7 @@ import pytest
 from orbit_lite import ActorContext, DurableDict, DurableList, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import current_call
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.signing.tools import can_sign
 from tests import browser
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")]
@@ -84,7 +84,7 @@ def _open_tabs(url: str, count: int) -> list[int]:
 
 def test_a_list_shows_equal_rows_once_each_however_often_it_is_drawn() -> None:
     """Two calls to one actor may be scheduled for the same second."""
-    script = (resources.files("orbit_lite._admin.page") / "static" / "view.js").read_text(encoding="utf-8")
+    script = (resources.files("orbit_lite.node.admin.page") / "static" / "view.js").read_text(encoding="utf-8")
     draw = 'list(rows, ["same", "same"], text => text, () => element("li"), () => {});'
     with browser.Browser() as visitor:
         assert (

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin.page import port as module
-from orbit_lite._admin.page.port import AdminPort
+from orbit_lite.node.admin.page import port as module
+from orbit_lite.node.admin.page.port import AdminPort
 
 Application = Callable[[Any, Any, Any], Awaitable[None]]
 

@@ -10,13 +10,13 @@ import httpx
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor
-from orbit_lite._admin.page.application import Application
-from orbit_lite._admin.status.activity import NodeActivity
-from orbit_lite._admin.status.chronicle import Event
-from orbit_lite._admin.status.diagnosis import Stall
-from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview
 from orbit_lite.model import AddressableReference, Identity, NodeId, NodeInfo, NodeView, Role, TransactionView
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.node.admin.page.application import Application
+from orbit_lite.node.admin.status.activity import NodeActivity
+from orbit_lite.node.admin.status.chronicle import Event
+from orbit_lite.node.admin.status.diagnosis import Stall
+from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember, overview
+from orbit_lite.security.signing.tools import can_sign
 from tests import browser
 from tests.admin.page.test_application import Node, ask
 

@@ -14,11 +14,11 @@ from urllib.parse import urlencode
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
-from orbit_lite._system.shell import cmd_word
+from orbit_lite._base.system.shell import cmd_word
 from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Role
-from orbit_lite.model._actor_text import actor_to_text
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.model.actor_text import actor_to_text
+from orbit_lite.security.signing.tools import can_sign
 from tests.admin.page.visitor import Visitor
 from tests.browser import CHROMIUM, Browser
 
@@ -242,7 +242,7 @@ async def test_a_long_run_is_folded_and_loses_no_step(visitor, monkeypatch):
         await visitor.press("#steps .fold summary")
         await visitor.sees("#steps .fold", "step 57")
 
-        monkeypatch.setattr("orbit_lite._admin.page.runs._MAX_STEPS", 750)
+        monkeypatch.setattr("orbit_lite.node.admin.page.runs._MAX_STEPS", 750)
         await visitor.open(page_of(node, "Order:s:a", "long"))
         await visitor.press("#earlier-steps")
         await visitor.sees("#step-count", "250 steps")
@@ -254,7 +254,7 @@ async def test_a_long_run_is_folded_and_loses_no_step(visitor, monkeypatch):
 
 @needs_bash
 def test_a_shell_reads_each_command_as_it_was_meant(browser):
-    script = (resources.files("orbit_lite._admin.page") / "static" / "commands.js").read_text(encoding="utf-8")
+    script = (resources.files("orbit_lite.node.admin.page") / "static" / "commands.js").read_text(encoding="utf-8")
 
     def words(key, run_id):
         arguments = json.dumps(["show", actor_to_text(AddressableReference.of("Order", key)), run_id, ""])
@@ -272,7 +272,7 @@ def test_a_shell_reads_each_command_as_it_was_meant(browser):
 
 
 def test_a_browser_on_windows_writes_commands_for_cmd(browser):
-    script = (resources.files("orbit_lite._admin.page") / "static" / "commands.js").read_text(encoding="utf-8")
+    script = (resources.files("orbit_lite.node.admin.page") / "static" / "commands.js").read_text(encoding="utf-8")
 
     def last_word(run_id):
         arguments = json.dumps(["show", "Order:s:a", run_id, "", True])

@@ -11,9 +11,9 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
-from orbit_lite._admin.status.activity import ActivityClient
 from orbit_lite.model import Identity, Role
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.node.admin.status.activity import ActivityClient
+from orbit_lite.security.signing.tools import can_sign
 
 TOKENS = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
 RUN = {"actor": "Vault:s:a", "id": "one"}

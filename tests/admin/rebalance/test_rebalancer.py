@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
-from orbit_lite._admin import rebalance as rebalancing
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.cli.main import main
 from orbit_lite.directory import Placement, cold_start
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.node.admin import rebalance as rebalancing
 
 NODES = [NodeId("old"), NodeId("new")]
 KEYS = [f"k{number}" for number in range(12)]
@@ -115,7 +115,7 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
-    monkeypatch.setattr("orbit_lite._actors.system._MOVE_TIMEOUT", 60.0)  # slow moves count, too
+    monkeypatch.setattr("orbit_lite.actors.system._MOVE_TIMEOUT", 60.0)  # slow moves count, too
     async with AsyncExitStack() as stack:
         yield Cluster(tmp_path, stack)
 

@@ -11,10 +11,10 @@ import time
 import pytest
 
 from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
-from orbit_lite._admin.doctor.checks import Verdict, examine
-from orbit_lite._admin.stalls import watchdog
-from orbit_lite._admin.status.diagnosis import DiagnosisClient
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.cli.cluster.doctor import see
+from orbit_lite.node.admin.doctor.checks import Verdict, examine
+from orbit_lite.node.admin.stalls import watchdog
+from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from tests import needs
 
 pytestmark = pytest.mark.quick

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin.status.activity import ActivityClient, ActivityService, NodeActivity
 from orbit_lite.errors import ConversionError
-from orbit_lite.telemetry.activity import ActiveMethod, ActiveSecond
+from orbit_lite.node.admin.status.activity import ActivityClient, ActivityService, NodeActivity
+from orbit_lite.node.admin.status.seconds import ActiveMethod, ActiveSecond
 from orbit_proto.orbit import lite
 
 TOLD = NodeActivity(

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import AddressableReference, OrbitNode, actor
-from orbit_lite._admin.status.administration import Administration
 from orbit_lite.errors import ClusterError
+from orbit_lite.node.admin.status.administration import Administration
 
 ALICE = AddressableReference.of("HeldAccount", "alice")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from orbit_lite._admin.status.chronicle import Chronicle, Standing
+from orbit_lite.node.admin.status.chronicle import Chronicle, Standing
 
 
 def told(*standings: Standing) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from orbit_lite import OrbitNode
-from orbit_lite._admin.status.disks import measure_disks
+from orbit_lite.node.admin.status.disks import measure_disks
 
 
 def test_folders_on_one_disk_count_together_and_a_missing_one_is_left_out(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 import orbit_lite
 from orbit_lite import OrbitNode
-from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
-from orbit_lite._admin.status.examiner import _try_disk
+from orbit_lite.node.admin.status.diagnosis import DiagnosisClient, Examination
+from orbit_lite.node.admin.status.examiner import _try_disk
 from orbit_lite.rpc import Channel
 
 
@@ -51,8 +51,8 @@ async def test_a_disk_that_hangs_does_not_keep_the_node_from_answering(
     node: OrbitNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_back = threading.Event()
-    monkeypatch.setattr("orbit_lite._admin.status.examiner._try_disk", lambda _: is_back.wait() and (0.001, None))
-    monkeypatch.setattr("orbit_lite._admin.status.examiner._PATIENCE", 0.01)
+    monkeypatch.setattr("orbit_lite.node.admin.status.examiner._try_disk", lambda _: is_back.wait() and (0.001, None))
+    monkeypatch.setattr("orbit_lite.node.admin.status.examiner._PATIENCE", 0.01)
     try:
         assert [(await examined(node)).sync for _ in range(2)] == [0.01, 0.01]
     finally:

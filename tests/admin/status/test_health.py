@@ -6,8 +6,8 @@ import logging
 
 import pytest
 
-from orbit_lite._admin.status.health import LIVENESS, READINESS, NodeHealth
-from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
+from orbit_lite.node.admin.status.health import LIVENESS, READINESS, NodeHealth
+from orbit_lite.node.admin.status.readiness import ConsensusFacts, Facts
 from orbit_lite.services import HealthState, ServingStatus
 
 SERVING, NOT_SERVING = ServingStatus.SERVING, ServingStatus.NOT_SERVING

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin.status.activity import NodeActivity
-from orbit_lite._admin.status.chronicle import Event
-from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview
 from orbit_lite.model import AddressableReference, Key, LaterCall, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall
-from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond
+from orbit_lite.node.admin.status.activity import NodeActivity
+from orbit_lite.node.admin.status.chronicle import Event
+from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember, overview
+from orbit_lite.node.admin.status.seconds import KEPT_SECONDS, ActiveMethod, ActiveSecond
 
 pytestmark = pytest.mark.quick
 

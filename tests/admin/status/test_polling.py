@@ -10,14 +10,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite._admin.status.activity import ActivityClient, NodeActivity
-from orbit_lite._admin.status.overview import ClusterState, WatchedMember
-from orbit_lite._admin.status.polling import ClusterWatch
 from orbit_lite.directory.announced.directory import AnnouncedDirectory
 from orbit_lite.model import Directory, NodeId, NodeInfo
+from orbit_lite.node.admin.status.activity import ActivityClient, NodeActivity
+from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember
+from orbit_lite.node.admin.status.polling import ClusterWatch
+from orbit_lite.node.admin.status.seconds import ActiveMethod, ActiveSecond
 from orbit_lite.rpc import ConnectionPool, Server
 from orbit_lite.services import GrpcHealthService, HealthState
-from orbit_lite.telemetry.activity import ActiveMethod, ActiveSecond
 from orbit_lite.testing.clock import virtual_time
 
 
@@ -78,7 +78,7 @@ async def test_a_large_cluster_is_polled_less_often_and_viewers_still_get_answer
     async def activity(*_: object, timeout: float) -> NodeActivity:
         return NodeActivity(now=time.time())
 
-    monkeypatch.setattr("orbit_lite._admin.status.activity.ActivityClient.activity", activity)
+    monkeypatch.setattr("orbit_lite.node.admin.status.activity.ActivityClient.activity", activity)
     async with ConnectionPool() as pool:
         node = Watching(pool, **{f"n{number}": f"http://n{number}:1" for number in range(120)})
         watch = ClusterWatch(node.directory, node.pool, node.activity, state)

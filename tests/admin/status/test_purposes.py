@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from orbit_lite._admin.status.purposes import next_time_of, purpose_of
 from orbit_lite.model import AddressableReference, LaterCall, RecordedCall
 from orbit_lite.model.records import FAILED_RUN_DUE, QUEUED_RUN_DUES, SCHEDULE_DUE
+from orbit_lite.node.admin.status.purposes import next_time_of, purpose_of
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from orbit_lite._admin.status.readiness import ConsensusFacts, Facts, Verdict, judge
+from orbit_lite.node.admin.status.readiness import ConsensusFacts, Facts, Verdict, judge
 
 
 def test_a_node_that_can_do_its_work_is_ready_and_live() -> None:

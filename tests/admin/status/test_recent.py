@@ -8,8 +8,8 @@ from typing import cast
 
 import pytest
 
-from orbit_lite._admin.status.chronicle import Standing
-from orbit_lite._admin.status.recent import Recent
+from orbit_lite.node.admin.status.chronicle import Standing
+from orbit_lite.node.admin.status.recent import Recent
 from orbit_lite.telemetry import Sample
 from orbit_lite.testing.clock import VirtualTimeLoop, virtual_time
 
@@ -30,7 +30,7 @@ async def block(seconds: float) -> None:
 async def test_a_loop_is_late_only_when_it_is_so_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
     loop = asyncio.get_running_loop()
     # Seconds begin with those of the loop.
-    monkeypatch.setattr("orbit_lite._admin.status.recent.time", SimpleNamespace(time=loop.time))
+    monkeypatch.setattr("orbit_lite.node.admin.status.recent.time", SimpleNamespace(time=loop.time))
     recent = Recent(nothing, Standing)
     recent.start()
     await asyncio.sleep(10)

@@ -10,11 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import codec
-from orbit_lite._admin.status.reports import Announcement, AnnounceResponseConverter, NodeViewConverter
-from orbit_lite._admin.status.service import NodeAdminService
 from orbit_lite.actors import ActorView
 from orbit_lite.converters import AddressableReferenceConverter
-from orbit_lite.converters._forms import to_ms
+from orbit_lite.converters.forms import to_ms
 from orbit_lite.errors import ClusterError, ConversionError
 from orbit_lite.model import (
     AddressableReference,
@@ -27,6 +25,8 @@ from orbit_lite.model import (
     Resolution,
     TransactionView,
 )
+from orbit_lite.node.admin.status.reports import Announcement, AnnounceResponseConverter, NodeViewConverter
+from orbit_lite.node.admin.status.service import NodeAdminService
 from orbit_lite.rpc import FailedPrecondition, InvalidArgument, Peer, PermissionDenied, Unimplemented
 from orbit_lite.rpc.context import CallContext, call_scope
 from orbit_lite.rpc.wire.metadata import Metadata

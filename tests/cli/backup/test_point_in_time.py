@@ -14,10 +14,10 @@ from datetime import UTC, datetime
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite._backup.until import Until
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ParseError
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.node.backup.until import Until
+from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 
 NAMES = ("ann", "bob", "cy", "di")

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, DurableList, NodeId, OrbitClient, OrbitNode, actor, workflow
-from orbit_lite._backup import keys as _keys
-from orbit_lite.cli._telling import Meter
+from orbit_lite.cli.telling import Meter
 from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.node.backup import keys as _keys
 from orbit_lite.raft import StoreFailed
 from orbit_lite.rpc import Channel
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import fingerprint
 from orbit_proto.orbit import lite
 
@@ -487,7 +487,7 @@ async def test_a_backup_does_not_pretend_to_hold_what_is_in_postgresql(command, 
 
 def test_long_work_shows_its_progress_in_a_log(capsys, monkeypatch):
     clock = iter([0.0, 1.0, 6.0, 7.0])
-    monkeypatch.setattr("orbit_lite.cli._telling.monotonic", lambda: next(clock))
+    monkeypatch.setattr("orbit_lite.cli.telling.monotonic", lambda: next(clock))
     with Meter(as_json=False) as meter:
         for done in (1, 2, 3):
             meter("checking", done * 1_000_000, 4_000_000)

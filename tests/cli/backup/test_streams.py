@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import DurableDict, OrbitNode, actor
-from orbit_lite._backup import online, take
-from orbit_lite._store.sqlite import receiving
-from orbit_lite.raft import RaftConfig, StoreCorrupt, _streams
+from orbit_lite.actors.store.sqlite import receiving
+from orbit_lite.node.backup import online, take
+from orbit_lite.raft import RaftConfig, StoreCorrupt, streams
 from orbit_lite.storage import read_backup
 from tests import needs
 
@@ -108,7 +108,7 @@ async def test_a_stalled_backup_lets_go_of_the_log_that_a_large_snapshot_holds(n
     monkeypatch.setattr(online, "_MAX_BUFFERED_SNAPSHOT", 0)
     replica = node.consensus._driver.replica
     async with aclosing(online.backup(node.consensus, node.consensus._machines.large)) as chunks:
-        monkeypatch.setattr(_streams, "_MAX_STALL", 0.01)
+        monkeypatch.setattr(streams, "_MAX_STALL", 0.01)
         await anext(chunks)
         assert replica.holders == 1
         while replica.holders:

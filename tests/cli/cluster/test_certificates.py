@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 
 pytestmark = [

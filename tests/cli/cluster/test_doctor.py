@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from orbit_lite import IoError, OrbitNode
-from orbit_lite._admin.doctor.checks import Finding, Patient, Verdict, examine
-from orbit_lite._admin.status.diagnosis import Contact, Examination
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.model import AddressableReference, LaterCall, NodeId, StringKey
 from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.node.admin.doctor.checks import Finding, Patient, Verdict, examine
+from orbit_lite.node.admin.status.diagnosis import Contact, Examination
 from orbit_lite.services import RaftMemberReport, RaftReport
 from orbit_proto.orbit import lite
 
@@ -291,7 +291,7 @@ async def test_a_node_that_cannot_examine_itself_hides_no_other_finding(monkeypa
     async def fail(*_: object, **__: object) -> None:
         raise IoError("the disk is gone")
 
-    monkeypatch.setattr("orbit_lite._admin.status.examiner.Examiner.examine", fail)
+    monkeypatch.setattr("orbit_lite.node.admin.status.examiner.Examiner.examine", fail)
     async with OrbitNode(port=0) as node:
         [found] = await see(node.url, 5.0)
     assert (found.name, found.error) == (str(node.node_id), "the disk is gone")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from orbit_lite.cli._cluster import events as events_command
-from orbit_lite.telemetry.recorder import Event
+from orbit_lite.cli.cluster import events as events_command
+from orbit_lite.node.admin.status.recorder import Event
 from tests import needs
 
 Orbit = Callable[..., Any]

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.signing.tools import can_sign
 
 pytestmark = [
     pytest.mark.slow,

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin import rounds
 from orbit_lite.model import NodeId
+from orbit_lite.node.admin import rounds
 from orbit_lite.raft.core.quorum import why_needed
 from tests import needs
 

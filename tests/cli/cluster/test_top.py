@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite.cli._cluster.top import bars, looks
+from orbit_lite.cli.cluster.top import bars, looks
 
 Orbit = Callable[..., Any]
 

@@ -97,7 +97,7 @@ def test_saved_actors_are_found_by_the_beginning_of_their_keys(orbit: Orbit, ban
 def test_saved_actors_are_all_listed_or_a_note_says_that_more_follow(
     orbit: Orbit, bank: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.cli._data.actors._PAGE", 2)
+    monkeypatch.setattr("orbit_lite.cli.data.actors._PAGE", 2)
     names = [f"SavedAccount:many{number}" for number in range(5)]
     for name in names:
         assert orbit("invoke", "-e", bank, *name.split(":"), "credit", 5).status == 0

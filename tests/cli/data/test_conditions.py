@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.queries.query import Condition
-from orbit_lite.cli._data.conditions import parse_conditions
+from orbit_lite.actors.queries.query import Condition
+from orbit_lite.cli.data.conditions import parse_conditions
 
 
 @pytest.mark.parametrize("value", ["Ann O'Neil", '"Ann O\'Neil"', "'Ann O''Neil'", "\u201cAnn O'Neil\u201d"])

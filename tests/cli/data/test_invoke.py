@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.cli._data.invoke import argument
+from orbit_lite.cli.data.invoke import argument
 
 Orbit = Callable[..., Any]
 

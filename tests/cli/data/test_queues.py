@@ -7,11 +7,11 @@ import shlex
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.queues import actor as queue_actor
-from orbit_lite._actors.queues import audit
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE
-from orbit_lite._actors.queues.listing import list_queues
-from orbit_lite._actors.scheduled.crashes import Crashes
+from orbit_lite.actors.queues import actor as queue_actor
+from orbit_lite.actors.queues import audit
+from orbit_lite.actors.queues.declaring import QUEUE_TYPE
+from orbit_lite.actors.queues.listing import list_queues
+from orbit_lite.actors.scheduled.crashes import Crashes
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_lite.model.shards import shard_of

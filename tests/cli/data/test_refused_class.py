@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
-from orbit_lite._admin.doctor.checks import Verdict, examine
-from orbit_lite._admin.doctor.visits import visit_all
-from orbit_lite.cli._asking import remote
+from orbit_lite.cli.asking import remote
 from orbit_lite.model import KeyKind
+from orbit_lite.node.admin.doctor.checks import Verdict, examine
+from orbit_lite.node.admin.doctor.visits import visit_all
 from orbit_lite.testing import MemoryNode
 from tests.actors.test_changed_classes import findings_of
 from tests.actors.test_layouts import After, Before, add

@@ -5,15 +5,15 @@ import asyncio
 import pytest
 
 from orbit_lite import Jobs, OrbitNode, actor, workflow
-from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.states import StepKind
-from orbit_lite._actors.workflows.activation.receipts import receipt_name
-from orbit_lite._actors.workflows.messages import receipt_text
-from orbit_lite._admin.data import merging
-from orbit_lite._admin.data.new_names import NewNames
-from orbit_lite._admin.data.renaming import Rename
+from orbit_lite.actors.runs.rows import RunRow, StepRow
+from orbit_lite.actors.runs.states import StepKind
+from orbit_lite.actors.workflows.activation.receipts import receipt_name
+from orbit_lite.actors.workflows.messages import receipt_text
 from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.node.admin.data import merging
+from orbit_lite.node.admin.data.new_names import NewNames
+from orbit_lite.node.admin.data.renaming import Rename
 from tests.cli.data.test_workflows import asker, until
 from tests.jobs.test_retiring import DAY, digest, left_of, legacy, send, shop
 
@@ -64,7 +64,7 @@ async def test_doctor_names_a_missing_type_whose_runs_hold_no_slot(orbit, deploy
 @pytest.mark.slow
 @pytest.mark.parametrize("store", ["raft", "postgres"])
 async def test_runs_expire_after_the_only_member_with_their_job_has_left(orbit, request, tmp_path, monkeypatch, store):
-    monkeypatch.setattr("orbit_lite._actors.workflows.declaring._KEEP", 1)
+    monkeypatch.setattr("orbit_lite.actors.workflows.declaring._KEEP", 1)
 
     def member(name, group, first=None):
         if store == "postgres":

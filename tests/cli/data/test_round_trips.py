@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from orbit_lite import DurableDict, DurableList, Jobs, OrbitNode, actor
-from orbit_lite._actors.scheduled.deliveries import Deliveries
-from orbit_lite._actors.workflows.control.scheduler import Scheduler
-from orbit_lite._store.postgres.upkeep import Upkeep
+from orbit_lite.actors.scheduled.deliveries import Deliveries
+from orbit_lite.actors.store.postgres.upkeep import Upkeep
+from orbit_lite.actors.workflows.control.scheduler import Scheduler
 from tests.cli.data.test_workflows import asker
 from tests.store.postgres.faults import Link
 

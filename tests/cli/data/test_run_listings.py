@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
-from orbit_lite._actors.runs import failure_flags, listing
-from orbit_lite._actors.workflows.activation import halting
-from orbit_lite._admin.page.runs import RunPages
-from orbit_lite._store.journal import Journal
+from orbit_lite.actors.runs import failure_flags, listing
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.workflows.activation import halting
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._rows import ActorPage
+from orbit_lite.model.rows import ActorPage
+from orbit_lite.node.admin.page.runs import RunPages
 from tests.cli.data.test_workflows import asker, until
 
 RUNS_PER_CHECK = 5

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
-from orbit_lite._actors.runs.failures import MAX_FAILURES
-from orbit_lite._actors.runs.layout import FAILURES, STEPS
-from orbit_lite._actors.runs.reading import latest_rows
-from orbit_lite._admin.data import runs
+from orbit_lite.actors.runs.failures import MAX_FAILURES
+from orbit_lite.actors.runs.layout import FAILURES, STEPS
+from orbit_lite.actors.runs.reading import latest_rows
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._rows import ScanRows
+from orbit_lite.model.rows import ScanRows
+from orbit_lite.node.admin.data import runs
 from orbit_lite.testing import virtual_time
 from tests.cli.data.test_workflows import asker
 

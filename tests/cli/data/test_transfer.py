@@ -18,11 +18,11 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit_lite import BlockingClient, DurableDict, OrbitError, OrbitNode, actor
-from orbit_lite._actors.runs.layout import RUNS
-from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._store.keys import untyped_key
-from orbit_lite.cli._asking import remote
-from orbit_lite.cli._data import transfer as _transfer
+from orbit_lite.actors.runs.layout import RUNS
+from orbit_lite.actors.runs.rows import RunRow
+from orbit_lite.actors.store.keys import untyped_key
+from orbit_lite.cli.asking import remote
+from orbit_lite.cli.data import transfer as _transfer
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.testing.postgres import LocalPostgres
 
@@ -76,7 +76,7 @@ def actors_in(text):
     ids=["BOM, CRLF, blank line", "CR", "no last line end"],
 )
 def test_a_file_as_people_save_it_reads_like_a_clean_one(orbit, file, data, monkeypatch):
-    monkeypatch.setattr("orbit_lite._admin.data.client._PIECE", 7)
+    monkeypatch.setattr("orbit_lite.node.admin.data.client._PIECE", 7)
     file.write_bytes(data)
     with running() as endpoint:
         told = orbit("actors", "import", file, endpoint)
@@ -182,7 +182,7 @@ def test_sigterm_leaves_no_half_file_behind(orbit, file, tmp_path, monkeypatch, 
             assert callable(signal.getsignal(signal.SIGTERM)), "it would end the process at once"
             signal.raise_signal(signal.SIGTERM)
 
-    monkeypatch.setattr("orbit_lite.cli._telling.Meter.__call__", terminate)
+    monkeypatch.setattr("orbit_lite.cli.telling.Meter.__call__", terminate)
     with pytest.raises(SystemExit, match="143"):
         orbit(*command.split())
     assert {*tmp_path.iterdir()} == before

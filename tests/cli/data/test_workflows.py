@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, BlockingClient, OrbitNode, RunNotFound, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.runs import listing
-from orbit_lite._actors.workflows.execution import child_watch
-from orbit_lite._admin.data import runs as _runs
+from orbit_lite.actors.runs import listing
+from orbit_lite.actors.workflows.execution import child_watch
 from orbit_lite.model import Role
+from orbit_lite.node.admin.data import runs as _runs
 from orbit_lite.rpc import PermissionDenied
 from orbit_lite.security.permissions import METHODS
 from orbit_lite.telemetry import tracing

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_lite._demo.rows import Rejection, Sheet, Transfer
 from orbit_lite.cli.demo.play import Kill, Result
 from orbit_lite.cli.demo.report import Report, document, print_report
+from orbit_lite.cli.demo.rows import Rejection, Sheet, Transfer
 
 ROWS = (
     Transfer(2, "Ada", "Žofie", 1_250),

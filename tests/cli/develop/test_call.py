@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.cli._develop.call import parse_header, read_data, split_method
+from orbit_lite.cli.develop.call import parse_header, read_data, split_method
 from orbit_lite.errors import DrainingError, ParseError
 from orbit_lite.rpc import AsgiServer, Server
 from orbit_lite.services import reflection_services

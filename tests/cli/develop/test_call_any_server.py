@@ -10,8 +10,8 @@ from importlib.resources import files
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_lite._runner.tls import load_credentials
-from orbit_lite.cli._develop.call import call
+from orbit_lite.cli.develop.call import call
+from orbit_lite.cli.runner.tls import load_credentials
 from orbit_lite.errors import AddressableNotFound, ClusterError, DrainingError
 from orbit_lite.rpc import (
     AsgiServer,

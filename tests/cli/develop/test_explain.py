@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.telemetry.codes import CODES
+from orbit_lite.cli.codes import CODES
 
 
 @pytest.mark.parametrize("code", ["ORB-1307", "orb-1307", "1307", "PlacementUnavailable"])

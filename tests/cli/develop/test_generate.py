@@ -17,7 +17,7 @@ import betterproto
 import pytest
 
 import orbit_lite.codec
-from orbit_lite._generator import protoc
+from orbit_lite.cli.generator import protoc
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.rpc import Channel, Server

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import InvocationFailed, OrbitClient
-from orbit_lite.testing._ports import reserve
+from orbit_lite.testing.ports import reserve
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
 

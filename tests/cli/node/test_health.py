@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.cli._node.health import _FILES
-from orbit_lite.cli._node.quick import is_serving
 from orbit_lite.cli.main import main
+from orbit_lite.cli.node.health import _FILES
+from orbit_lite.cli.node.quick import is_serving
 from orbit_lite.node.settings.loading import SEARCH_PATH
 
 Orbit = Callable[..., Any]

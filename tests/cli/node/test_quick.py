@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.cli._node.quick import is_serving
+from orbit_lite.cli.node.quick import is_serving
 
 pytestmark = pytest.mark.quick
 

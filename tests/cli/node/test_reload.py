@@ -8,7 +8,7 @@ from types import ModuleType
 import pytest
 
 from orbit_lite import BlockingClient
-from orbit_lite._runtime.reload import ProgramFiles
+from orbit_lite._base.runtime.reload import ProgramFiles
 
 COUNTER = """
 from dataclasses import dataclass

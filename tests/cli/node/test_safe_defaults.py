@@ -11,7 +11,7 @@ import pytest
 
 from orbit_lite import OrbitNode, actor
 from orbit_lite.errors import OrbitError
-from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 
 SERVE = ("serve", "--no-config", "-p", "0", "-H", "off")

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite.node.security.clusters import remember
 from orbit_lite.security import ClusterFile
-from orbit_lite.security._signing.tools import can_sign
-from orbit_lite.security.clusters import remember
+from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 
 Orbit = Callable[..., Any]

@@ -11,10 +11,10 @@ import pytest
 from orbit_lite.directory import PlacementUnavailable
 from orbit_lite.directory.etcd.keys import COUNTER_BITS, OWNERS, member_key
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.node.testing.simulation.directory.network import ETCD, Network
+from orbit_lite.node.testing.simulation.directory.node import Node
 from orbit_lite.testing.clock import virtual_time
-from orbit_lite.testing.simulation._kernel.network import between
-from orbit_lite.testing.simulation.directory.network import ETCD, Network
-from orbit_lite.testing.simulation.directory.node import Node
+from orbit_lite.testing.simulation.kernel.network import between
 
 pytestmark = pytest.mark.quick
 

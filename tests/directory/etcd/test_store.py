@@ -12,7 +12,7 @@ import pytest
 from orbit_lite.directory.etcd.keys import Entry
 from orbit_lite.errors import LeaseExpired
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.cluster import _directory_server
+from orbit_lite.node.cluster import directory_server
 from tests.store.postgres.test_pooler import pooling
 
 pytestmark = pytest.mark.server
@@ -35,7 +35,7 @@ async def connect(url):
 
         async def connect(cluster_id=usual_id, lease=60):
             config = NodeConfig(cluster_id=cluster_id, failover_timeout=lease)
-            server = _directory_server.connect(url, config)
+            server = directory_server.connect(url, config)
             stack.push_async_callback(server.close)
             return server.store
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_lite.directory._postgres.expiry import Expiry
+from orbit_lite.directory.postgres.expiry import Expiry
 
 
 def polled_for_a_while():

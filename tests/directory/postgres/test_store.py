@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.cluster import _directory_server
+from orbit_lite.node.cluster import directory_server
 from orbit_lite.testing.postgres import LocalPostgres
 
 REFERENCE = Path(__file__).parents[3] / "docs/reference/etcd-keys.md"
@@ -23,7 +23,7 @@ async def connect(database_url):
     async with AsyncExitStack() as stack:
 
         async def connect(url=database_url, lease=60):
-            server = _directory_server.connect(url, NodeConfig(failover_timeout=lease))
+            server = directory_server.connect(url, NodeConfig(failover_timeout=lease))
             stack.push_async_callback(server.close)
             return server.store
 
@@ -76,7 +76,7 @@ async def test_a_stream_ends_with_its_server_even_if_it_has_seen_nothing_that_is
 async def test_the_log_stays_short_and_a_node_that_is_too_far_behind_lists_again(
     connect, postgres, schema, monkeypatch
 ):
-    monkeypatch.setattr("orbit_lite.directory._postgres.tables.KEPT_CHANGES", 10)
+    monkeypatch.setattr("orbit_lite.directory.postgres.tables.KEPT_CHANGES", 10)
     follower, writer = await connect(), await connect()
     lease = await writer.grant(600)
     await writer.swap("deleted", 0, b"", lease)

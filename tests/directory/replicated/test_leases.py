@@ -14,13 +14,13 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.directory._stuck import HOLD
-from orbit_lite.directory.replicated import _leases
-from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Support, Witness
+from orbit_lite.directory.replicated import leases
 from orbit_lite.directory.replicated.commands import Register, decode_reply, encode_command
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
+from orbit_lite.directory.replicated.leases import Answer, Pace, Renew, Support, Witness
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.directory.replicated.registration import Registration
+from orbit_lite.directory.stuck import HOLD
 from orbit_lite.errors import ConnectError, OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.raft import RaftConsensus
@@ -38,7 +38,7 @@ def info(name: NodeId) -> NodeInfo:
     return NodeInfo(name, f"http://{name.key}:1", 1, NodeCapabilities(("Account",)))
 
 
-LIFE = Register(_leases.with_length(info(A), FAILOVER), 7, 2, 30_000)
+LIFE = Register(leases.with_length(info(A), FAILOVER), 7, 2, 30_000)
 
 
 # ---------------------------------------------------------------- the rules
@@ -54,8 +54,8 @@ def test_support_counts_from_the_oldest_question_that_a_majority_of_the_same_vot
 
 
 def test_a_voter_reports_a_nodes_silence_only_once_it_refuses_to_renew_its_lease() -> None:
-    witness, suspected = Witness(100.0), _leases.suspicion(LIFE)
-    question = _leases.Testify(A, 7, suspected.revision)
+    witness, suspected = Witness(100.0), leases.suspicion(LIFE)
+    question = leases.Testify(A, 7, suspected.revision)
     assert witness.testify(question, suspected, 101.0) == 1.0  # it may have supported the life before its start
     assert witness.renew(Renew(A, 7), LIFE, 102.0, is_current=False) is None
     assert witness.renew(Renew(A, 7), LIFE, 103.0, is_current=True) is not None
@@ -63,7 +63,7 @@ def test_a_voter_reports_a_nodes_silence_only_once_it_refuses_to_renew_its_lease
     assert witness.renew(Renew(A, 7), suspected, 111.0, is_current=True) is None
     assert witness.renew(Renew(A, 8), suspected, 111.0, is_current=True) is not None
     assert witness.testify(question, suspected, 112.0) == 9.0
-    assert witness.testify(_leases.Testify(A, 7, suspected.revision + 2), suspected, 112.0) is None
+    assert witness.testify(leases.Testify(A, 7, suspected.revision + 2), suspected, 112.0) is None
     assert witness.renew(Renew(A, 6), LIFE, 113.0, is_current=True) is None
 
 
@@ -91,13 +91,13 @@ def test_a_lease_is_over_when_a_majority_of_settled_voters_says_so(
     second: Answer, settled: float, is_over: bool
 ) -> None:
     answers = {B: Answer(9.0, VOTERS), C: second}
-    assert _leases.is_over(2.0, answers, took=0.5, voters=VOTERS, settled=settled) is is_over
+    assert leases.is_over(2.0, answers, took=0.5, voters=VOTERS, settled=settled) is is_over
 
 
 def test_the_log_refuses_an_expiry_after_the_node_has_contradicted_the_suspicion() -> None:
-    machine, suspected = DirectoryMachine(), _leases.suspicion(LIFE)
+    machine, suspected = DirectoryMachine(), leases.suspicion(LIFE)
     again = Register(LIFE.info, 7, 4, 30_000)
-    for index, entry in enumerate((LIFE, suspected, again, _leases.expiry(suspected), suspected), 1):
+    for index, entry in enumerate((LIFE, suspected, again, leases.expiry(suspected), suspected), 1):
         machine.apply(index, encode_command(entry))
     assert machine.nodes[A].register == again
 
@@ -302,14 +302,14 @@ async def test_a_node_contradicts_a_wrong_suspicion_and_keeps_its_actors() -> No
 @pytest.mark.slow
 @virtual_time
 async def test_delays_that_grow_cost_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_leases, "_MEMORY", 20.0)
+    monkeypatch.setattr(leases, "_MEMORY", 20.0)
     async with running() as town:
         for town.delay in (0.4, 0.7, 1.0, 1.5, 2.0):
             await asyncio.sleep(6.0)
         town.delay = 0.001
         await asyncio.sleep(25.0)
         assert not town.lost
-        assert {_leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()} == {2.0}
+        assert {leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()} == {2.0}
 
 
 @pytest.mark.parametrize("phase", [0.0, 0.1, 0.2, 0.3])  # of the heartbeats
@@ -349,7 +349,7 @@ async def test_distant_learners_become_voters_and_nobody_loses_a_lease(phase: fl
 @virtual_time
 async def test_an_upgrade_and_a_roll_back_cost_no_lease_and_the_lease_in_the_log_counts_between() -> None:
     def lengths() -> set[float]:
-        return {_leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()}
+        return {leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()}
 
     async with running(C) as town:
         for town.old, length in ((set(), FAILOVER), ({C}, math.inf)):
@@ -400,15 +400,15 @@ async def test_a_second_leaders_late_verdict_frees_no_actor_that_blocks_its_node
     async with running() as town:
         await town.kill(victim := town.node(leads=False))
         stuck, late = town.actors_of(victim)[0], town.directories[town.node(leads=False)]
-        suspected = _leases.suspicion(late.machine.nodes[victim].register)
-        while not _leases.is_expiry(late.machine.nodes[victim].register):
+        suspected = leases.suspicion(late.machine.nodes[victim].register)
+        while not leases.is_expiry(late.machine.nodes[victim].register):
             for directory in town.directories.values():
                 directory._note_stuck(victim, [stuck])
             await asyncio.sleep(0.1)
-        held = _leases.held_by(late.machine.nodes[victim].register)
+        held = leases.held_by(late.machine.nodes[victim].register)
         assert len(held) == 1
         await late._heartbeats._expire(suspected, FAILOVER)  # as a former leader does whose witnesses answer only now
-        assert _leases.held_by(late.machine.nodes[victim].register) == held
+        assert leases.held_by(late.machine.nodes[victim].register) == held
 
 
 @virtual_time
@@ -434,7 +434,7 @@ async def test_a_node_takes_no_lease_that_is_shorter_than_its_promise_to_shards(
         town.old = set()
         await town.kill(C)
         await town.start(C)
-        while _leases.length_of(town.directories[B].machine.nodes[A].register) == math.inf:  # noqa: ASYNC110
+        while leases.length_of(town.directories[B].machine.nodes[A].register) == math.inf:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         assert promised - FAILOVER < asyncio.get_running_loop().time() < promised
 

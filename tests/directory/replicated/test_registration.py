@@ -8,8 +8,8 @@ from math import inf
 
 import pytest
 
-from orbit_lite.directory.replicated._leases import Answer, expiry, suspicion
 from orbit_lite.directory.replicated.commands import Refused, Tick, decode_reply, encode_command
+from orbit_lite.directory.replicated.leases import Answer, expiry, suspicion
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.directory.replicated.registration import Registration
 from orbit_lite.errors import ClusterError

@@ -21,11 +21,11 @@ from django.db.backends.signals import connection_created
 from django.utils import timezone
 
 from orbit_lite import AddressableNotFound, OrbitNode, OverloadedError, SerializationError
-from orbit_lite._jobs.runs import Start
-from orbit_lite.django import _claims, _feeder, setup
-from orbit_lite.django._claims import new_claim
-from orbit_lite.django._table import Table
+from orbit_lite.django import claims, feeder, setup
+from orbit_lite.django.claims import new_claim
+from orbit_lite.django.table import Table
 from orbit_lite.model import NodeId
+from orbit_lite.node.jobs.runs import Start
 from orbit_lite.testing import MemoryNode
 from store import tasks
 from store.checks import finished
@@ -210,7 +210,7 @@ def test_the_claim_of_a_killed_node_expires():
 
 
 def test_nodes_share_the_rows(started, monkeypatch):
-    monkeypatch.setattr(_feeder, "_CLAIM", 600)
+    monkeypatch.setattr(feeder, "_CLAIM", 600)
     with running(), running():  # they have no runs in common, so only the claims keep them apart
         with transaction.atomic("outbox"):
             ids = [tasks.add.enqueue(number).id for number in range(100)]
@@ -228,7 +228,7 @@ def slow_starts(monkeypatch):
         await save(start, caller)
 
     monkeypatch.setattr(Start, "save", save_slowly)
-    monkeypatch.setattr(_claims, "_JOINING", 0)
+    monkeypatch.setattr(claims, "_JOINING", 0)
 
 
 def test_nodes_that_form_no_cluster_warn(slow_starts, caplog):
@@ -260,14 +260,14 @@ def test_members_and_the_claims_of_a_former_node_or_an_earlier_release_cause_no_
             for number in range(40):  # more than one node claims at a time
                 tasks.add.enqueue(number)
             assert Table().claim(1, 1, (), new_claim(NODE))  # as if it were four seconds old
-            assert Table().claim(1, _feeder._CLAIM, (), 2**63 - 1)
+            assert Table().claim(1, feeder._CLAIM, (), 2**63 - 1)
         wait_until(lambda: not rows.exclude(claim=2**63 - 1).exists())
     assert "outside this node's cluster" not in caplog.text
 
 
 def test_a_node_that_joins_soon_after_its_claim_is_no_stranger():
     new, foreign = NodeId("new"), NodeId("foreign")
-    strangers = _claims.Strangers(NODE)
+    strangers = claims.Strangers(NODE)
     strangers.see([new_claim(new)], 0)
     assert not strangers.are_found([], 1)
     assert not strangers.are_found([new], 2)
@@ -280,7 +280,7 @@ def test_a_node_that_joins_soon_after_its_claim_is_no_stranger():
 def test_an_idle_feeder_rests_longer_after_a_slow_look(monkeypatch, seconds, least, most):
     rests = []
     monkeypatch.setattr(Table, "seconds_until_due", lambda _: time.sleep(seconds))
-    monkeypatch.setattr(_feeder._OutboxFeeder, "_rest", lambda _, rest: rests.append(rest))
+    monkeypatch.setattr(feeder._OutboxFeeder, "_rest", lambda _, rest: rests.append(rest))
     with running():
         wait_until(lambda: rests)
     assert least <= rests[0] <= most
@@ -351,7 +351,7 @@ def test_a_silent_connection_is_reported_and_replaced(monkeypatch, caplog):
         return seconds_until_due(table)
 
     monkeypatch.setattr(Table, "seconds_until_due", hang_once)
-    monkeypatch.setattr(_feeder, "_PATIENCE", 0.5)
+    monkeypatch.setattr(feeder, "_PATIENCE", 0.5)
     with running():
         assert finished(tasks.add.enqueue(1)).return_value == [2]
         assert "has not answered" in caplog.text

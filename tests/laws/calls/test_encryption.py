@@ -70,7 +70,7 @@ async def by_raft_transport(address, tls):
 
 
 async def by_orbit_client(address, tls):
-    pytest.importorskip("orbit_lite._client.client", reason="needs the full install")
+    pytest.importorskip("orbit_lite.node.client.client", reason="needs the full install")
     async with orbit_lite.OrbitClient(address, ssl=tls, token="sesame") as client:
         await client.invoke(orbit_lite.AddressableReference.of("Safe", "a"), "open", [])
 

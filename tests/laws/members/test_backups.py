@@ -140,7 +140,7 @@ async def test_a_running_member_that_has_missed_a_write_gives_no_backup(new_stor
             with pytest.raises(ConfigurationError, match="may lack acknowledged writes"):
                 await writes_in(node.store, tmp_path)
 
-            from orbit_lite._backup.online import backup as stream_backup  # the network wheel lacks it
+            from orbit_lite.node.backup.online import backup as stream_backup  # the network wheel lacks it
 
             with pytest.raises(Unavailable, match="may lack acknowledged writes"):
                 await anext(stream_backup(node, {}))

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
 from orbit_lite.raft import NotLeader, WipedNode
-from orbit_lite.raft._members.session_limit import saved_limit
+from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from tests.laws.members.cluster import CONFIG, PATIENCE, Tally
 

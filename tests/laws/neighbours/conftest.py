@@ -4,7 +4,7 @@ import traceback
 
 import pytest
 
-from orbit_lite._runtime.internals import running_loop
+from orbit_lite._base.runtime.internals import running_loop
 from orbit_lite.grpcio._threads import shared_loop
 from tests.laws.neighbours.scene import Echo
 

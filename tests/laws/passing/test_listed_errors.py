@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import ConnectionPool, Executed, OrbitClient, OrbitError, OrbitNode, actor, workflow
-from orbit_lite._actors.raised import read_exception, write_exception
+from orbit_lite.actors.raised import read_exception, write_exception
 from orbit_lite.rpc import Unauthenticated, Unavailable, current_call
 from tests.laws.passing.scene import WAYS, Service, failure_of, nothing
 

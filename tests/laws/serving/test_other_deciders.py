@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 
 import pytest
 
-from orbit_lite.converters.actors import write_call
+from orbit_lite.actors.wire.calls import write_call
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OrbitError
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, NodeId, Role
 from orbit_lite.rpc import Channel, Server
@@ -94,7 +94,7 @@ async def allow_on_stream(function, _):
 
 
 async def allow(function, _, **options):
-    actors, host = pytest.importorskip("orbit_lite.services.actors.service", reason=FULL), Host()
+    actors, host = pytest.importorskip("orbit_lite.node.services.actors.service", reason=FULL), Host()
     async with serving(actors.ActorsService(NODE, host, host, function), **options) as channel:
         for _ in range(3):  # later calls take the fast paths
             with suppress(OrbitError):
@@ -105,7 +105,7 @@ async def allow(function, _, **options):
 
 
 async def authenticate(function, _):
-    guard = pytest.importorskip("orbit_lite.security.guard", reason=FULL)
+    guard = pytest.importorskip("orbit_lite.node.security.guard", reason=FULL)
     return await allow(None, None, guard=guard.Guard("shop", authenticate=function))
 
 

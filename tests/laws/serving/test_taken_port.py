@@ -9,7 +9,7 @@ import pytest
 
 import orbit_lite
 from orbit_lite import IoError, NodeId, RaftConsensus, rpc, start_raft_server
-from orbit_lite._left_out import is_left_out
+from orbit_lite._base.left_out import is_left_out
 from orbit_lite.storage import MemoryLogStore
 
 HOST = "127.0.0.1"

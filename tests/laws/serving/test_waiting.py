@@ -16,7 +16,7 @@ from hyperframe.frame import RstStreamFrame
 
 from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import Server, ServerConfig, in_thread
-from orbit_lite.rpc.link import _budget
+from orbit_lite.rpc.link import budget
 from tests.laws.serving.callers import UNARY
 from tests.laws.serving.paced import PacedNative
 from tests.laws.serving.ways import PATIENCE
@@ -120,9 +120,9 @@ async def costs(queue, size):
 @pytest.mark.parametrize("size", [500, pytest.param(10_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("queue", QUEUES)
 def test_waiting_is_free_and_leaving_costs_the_same_in_any_crowd(queue, size, monkeypatch):
-    monkeypatch.setattr(_budget, "PATIENCE", 3600)  # else this client would count as stalled, and lose its turns
+    monkeypatch.setattr(budget, "PATIENCE", 3600)  # else this client would count as stalled, and lose its turns
     if queue == "a turn":
-        size = min(size, _budget.MAX_QUEUED)
+        size = min(size, budget.MAX_QUEUED)
     with asyncio.Runner(loop_factory=Loop, debug=False) as runner:
         _, among_few = runner.run(costs(queue, 100))
         waiting, among_many = runner.run(costs(queue, size))

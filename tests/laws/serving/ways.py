@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite._left_out import is_left_out
+from orbit_lite._base.left_out import is_left_out
 
 #: Seconds after which a test stops waiting for something that must happen.
 PATIENCE = 60

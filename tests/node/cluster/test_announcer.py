@@ -12,14 +12,14 @@ from typing import Any, Protocol
 
 import pytest
 
-from orbit_lite._admin.status.administration import Administration
-from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import actor
 from orbit_lite.directory import Placement
 from orbit_lite.directory.announced.directory import AnnouncedDirectory
 from orbit_lite.errors import ClusterError, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_lite.node import OrbitNode
+from orbit_lite.node.admin.status.administration import Administration
+from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.rpc import Channel, InvalidArgument
 from orbit_lite.services import AdminClient
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin.status.health import LIVENESS
 from orbit_lite.actors import actor
-from orbit_lite.converters.actors import write_call
+from orbit_lite.actors.wire.calls import write_call
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError, Executed, LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
+from orbit_lite.node.admin.status.health import LIVENESS
 from orbit_lite.raft import MachineMissing, NotLeader, RaftConfig
 from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus

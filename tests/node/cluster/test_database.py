@@ -11,11 +11,11 @@ from typing import Annotated, Any
 import pytest
 
 from orbit_lite import ActorContext, DurableList, OrbitClient, OrbitNode, TransactionAborted, Unique, actor
-from orbit_lite._admin.status.administration import Administration
 from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError
 from orbit_lite.model import AddressableReference, TransactionOperation
-from orbit_lite.services.transactions.participation import TransactionPeers
+from orbit_lite.node.admin.status.administration import Administration
+from orbit_lite.node.services.transactions.participation import TransactionPeers
 from orbit_lite.testing.postgres import LocalPostgres
 
 ALICE = AddressableReference.of("Purse", "alice")
@@ -76,7 +76,7 @@ async def test_actors_of_other_nodes_learn_of_a_commit_even_if_the_message_is_lo
     ):
         await one.wait_for_members(2)
         with monkeypatch.context() as patch:
-            patch.setattr("orbit_lite._actors.transactions.locks._SHORT", 3600)  # only the message ends the lock
+            patch.setattr("orbit_lite.actors.transactions.locks._SHORT", 3600)  # only the message ends the lock
             await one.transact(transfer, one, 5)
             assert await other.actor(Purse, "alice").add(0) == -5
         monkeypatch.setattr(TransactionPeers, "finish", lose)
@@ -135,7 +135,7 @@ async def test_two_phase_commit_includes_rows_and_unique_values(database_url, tm
 async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(
     database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite._store.postgres.upkeep._PROBE", 0.02)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.upkeep._PROBE", 0.02)
     async with node_with(database_url) as node:
         is_holding = asyncio.Event()
 
@@ -163,7 +163,7 @@ async def test_an_actor_that_has_missed_a_commit_until_it_was_forgotten_reads_it
     def forget(*_: object) -> None:
         postgres.sql(f"DELETE FROM {database_url.rpartition('=')[2]}.transactions")
 
-    monkeypatch.setattr("orbit_lite._actors.transactions.locks._REMEMBERED", 0)
+    monkeypatch.setattr("orbit_lite.actors.transactions.locks._REMEMBERED", 0)
     async with node_with(database_url) as node:
         monkeypatch.setattr(node.actors.transactions, "finish", forget)
         await node.transact(transfer, node, 5)
@@ -173,7 +173,7 @@ async def test_an_actor_that_has_missed_a_commit_until_it_was_forgotten_reads_it
 async def test_the_records_of_a_log_move_to_the_database_for_good(
     database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite._actors.scheduled.deliveries._TURN", 0.02)
+    monkeypatch.setattr("orbit_lite.actors.scheduled.deliveries._TURN", 0.02)
     async with node_with(None, data_dir=tmp_path) as node:
         await node.transact(transfer, node, 5, id="once")
         await node.actor(Purse, "alice").promise(100)
@@ -256,7 +256,7 @@ async def test_a_version_that_a_transaction_is_refused_ends_the_activation_on_an
         runs.append(None)
         return await transfer(one, 1) if is_retried or len(runs) == 1 else 0
 
-    monkeypatch.setattr("orbit_lite._store.postgres.upkeep._PROBE", 0.02)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.upkeep._PROBE", 0.02)
     placement, records, runs = {"Purse:alice": "b", "Purse:bob": "a"}, f"{database_url.rpartition('=')[2]}.records", []
     async with (
         node_with(database_url, node_id="a", data_dir=tmp_path / "a", placement=placement) as one,

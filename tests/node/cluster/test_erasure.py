@@ -102,7 +102,7 @@ async def test_states_rows_and_answers_leave_and_the_files_shrink(node):
 
 async def test_an_idle_member_erases_by_itself_when_a_day_has_passed_since_it_last_did(tmp_path, monkeypatch):
     for name in ("_LOOK", "_TICK"):
-        monkeypatch.setattr(f"orbit_lite.node.cluster._erasure.{name}", 0.01)
+        monkeypatch.setattr(f"orbit_lite.node.cluster.erasure.{name}", 0.01)
     async with OrbitNode(data_dir=tmp_path, port=0, actors=[Customer]) as node:
         await node.actor(Customer, "a").rename(SECRET)  # which is also its kept answer
         await node.actor(Customer, "a").rename("Max")
@@ -118,7 +118,7 @@ async def test_an_idle_member_erases_by_itself_when_a_day_has_passed_since_it_la
 
 async def test_a_disk_without_room_for_a_copy_is_reported_and_left_alone(node, monkeypatch):
     await node.actor(Customer, "a").rename("Max")
-    monkeypatch.setattr("orbit_lite.storage._vacuum.shutil.disk_usage", lambda _: SimpleNamespace(free=1 << 20))
+    monkeypatch.setattr("orbit_lite.storage.vacuum.shutil.disk_usage", lambda _: SimpleNamespace(free=1 << 20))
     assert "actors.db needs 64 MiB of free space" in await erase(node)
     assert await node.actor(Customer, "a").rename("Moritz") == "Moritz"
 
@@ -130,8 +130,8 @@ async def test_calls_go_on_during_a_rewrite_which_gives_up_before_it_would_delay
         connection.create_function("begun", 0, has_begun.set)
         connection.execute("WITH RECURSIVE n(x) AS (SELECT begun() UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n")
 
-    monkeypatch.setattr("orbit_lite._store.sqlite.tables.vacuum", endless)
-    monkeypatch.setattr("orbit_lite._store.machine._MOST_BYTES", 5 << 20)
+    monkeypatch.setattr("orbit_lite.actors.store.sqlite.tables.vacuum", endless)
+    monkeypatch.setattr("orbit_lite.actors.store.machine._MOST_BYTES", 5 << 20)
     customer = node.actor(Customer, "a")
     await customer.rename("Max")
     erasing = asyncio.create_task(erase(node))

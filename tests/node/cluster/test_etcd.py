@@ -18,9 +18,8 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor, workflow
-from orbit_lite._admin.doctor.checks import Verdict, examine
-from orbit_lite._store.postgres.address import Address
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.ports import Answer
@@ -32,6 +31,7 @@ from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.shards import shard_of
 from orbit_lite.node import NodeConfig
+from orbit_lite.node.admin.doctor.checks import Verdict, examine
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
@@ -265,7 +265,7 @@ async def test_a_node_cannot_speak_for_another(cluster: Cluster, authority: Any)
 async def test_nodes_on_another_etcd_get_the_database_only_after_the_first_ones_have_stopped(
     cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from orbit_lite._store.postgres.database import Database
+    from orbit_lite.actors.store.postgres.database import Database
 
     async def start(name: str, url: str) -> OrbitNode:
         return await cluster.start(name, directory=url, state=database_url, actors=[Account], lease_duration=90)

@@ -15,10 +15,10 @@ from typing import Annotated, Any
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, Indexed, OrbitClient, OrbitNode, actor
-from orbit_lite._store import machine
+from orbit_lite.actors.store import machine
 from orbit_lite.cli.main import main
 from orbit_lite.errors import OrbitError
-from orbit_lite.node.cluster import _fallback
+from orbit_lite.node.cluster import fallback
 from orbit_lite.raft import RaftConfig, StoreFailed
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]  # three nodes and their callers share one core
@@ -194,10 +194,10 @@ async def test_a_node_asks_for_its_restart_only_once_there_is_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks: list[Path] = []
-    has_room = _fallback._has_room
-    monkeypatch.setattr(_fallback, "_FIRST_LOOK", 0.0)
-    monkeypatch.setattr(_fallback, "_LOOK", 0.01)
-    monkeypatch.setattr(_fallback, "_has_room", lambda folder: looks.append(folder) or has_room(folder / "room"))
+    has_room = fallback._has_room
+    monkeypatch.setattr(fallback, "_FIRST_LOOK", 0.0)
+    monkeypatch.setattr(fallback, "_LOOK", 0.01)
+    monkeypatch.setattr(fallback, "_has_room", lambda folder: looks.append(folder) or has_room(folder / "room"))
     async with cluster(tmp_path, 1) as (node,):
         serving = asyncio.create_task(node.serve_forever())
         await fill_log(node)
@@ -215,7 +215,7 @@ async def test_a_node_asks_for_its_restart_only_once_there_is_room(
 async def test_an_embedded_node_tells_the_operator_when_only_its_restart_is_missing(
     tmp_path, monkeypatch, caplog, capsys
 ):
-    monkeypatch.setattr(_fallback, "_FIRST_LOOK", 0.0)
+    monkeypatch.setattr(fallback, "_FIRST_LOOK", 0.0)
     async with cluster(tmp_path, 1) as (node,):
         await node.actor(Purse, "kept").add()
         await fill_log(node)

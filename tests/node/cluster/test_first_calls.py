@@ -5,8 +5,8 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from orbit_lite import OrbitNode, actor
-from orbit_lite._store.entry import read_entry
-from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite.actors.store.entry import read_entry
+from orbit_lite.actors.store.machine import ACTORS, RecordsMachine
 from orbit_lite.model import LiteKind
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.raft.machines import Machines

@@ -16,8 +16,8 @@ import pytest
 
 from orbit_lite.actors import ActorConfig, ActorContext, ActorRegistry, ActorSystem, actor
 from orbit_lite.directory import PlacementUnavailable
-from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
+from orbit_lite.directory.replicated.home_watch import HomeWatch
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConnectError, Executed, LeaseExpired, OrbitError
 from orbit_lite.model import (

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.actors import actor
+from orbit_lite.actors.store.data_dir import KeptName, keep_name, kept_name
 from orbit_lite.errors import ClusterError, ConfigurationError, IoError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, OrbitNode
@@ -17,7 +18,6 @@ from orbit_lite.node.cluster import consensus
 from orbit_lite.raft import ClusterMismatch, JoinRefused, NotLeader, RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
-from orbit_lite.storage._data_dir import KeptName, keep_name, kept_name
 from orbit_lite.storage.raft_log import create_store
 from relay import Relay
 from tests.laws.members.cluster import founded_store
@@ -85,7 +85,7 @@ async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its
             await asyncio.sleep(0.01)
         return await ask_to_join(pool, contact, claim)
 
-    monkeypatch.setattr("orbit_lite.services.raft._joining.ask_to_join", ask_late)
+    monkeypatch.setattr("orbit_lite.node.services.joining.ask_to_join", ask_late)
     async with one, two:
         await addresses(one, one, two)
         assert [one.consensus.get_address(node.node_id) for node in (one, two)] == [one.url, two.url]
@@ -224,7 +224,7 @@ async def test_a_newcomer_finds_a_founder_that_moves_right_after_its_first_messa
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Only the second message would make the newcomer ask for the founder's store."""
-    monkeypatch.setattr("orbit_lite.raft._members.peers.Peers.meet", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("orbit_lite.raft.members.peers.Peers.meet", lambda *_: asyncio.sleep(0))
     monkeypatch.setattr("orbit_lite.raft.RaftConsensus.remember_peer", lambda *_: asyncio.sleep(0))
     async with OrbitNode(config("one", new_cluster=True)) as one, OrbitNode(config("two", join=[one.url])) as two:
         while len(two.consensus.get_cluster_nodes()) < 2:  # noqa: ASYNC110

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._backup.online import backup
 from orbit_lite.actors import actor
-from orbit_lite.cli._backup.stores import backup as backup_store
+from orbit_lite.cli.backup.stores import backup as backup_store
 from orbit_lite.errors import ClusterError
 from orbit_lite.model import NodeId
 from orbit_lite.node import OrbitNode
+from orbit_lite.node.backup.online import backup
 from orbit_lite.raft import Configuration, Member, RaftConfig, StoreCorrupt
 from orbit_lite.storage import import_snapshot
 

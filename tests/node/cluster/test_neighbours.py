@@ -10,13 +10,13 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor, workflow
-from orbit_lite._admin.doctor.checks import examine
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.directory.etcd.keys import member_key
 from orbit_lite.errors import ClusterError, Executed
 from orbit_lite.model import AddressableReference, InvocationRequest
 from orbit_lite.model.shards import shard_id
+from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.node.cluster.database import _CREATE
 from tests import needs
 from tests.node.cluster.test_etcd import ready, until

@@ -9,11 +9,11 @@ from itertools import pairwise
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
-from orbit_lite._admin.doctor.checks import examine
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.node import NodeConfig
+from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.node.cluster.test_etcd import Witness, homes, no_cold_start, ready, until  # noqa: F401  # a fixture

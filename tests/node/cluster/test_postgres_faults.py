@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite._demo.cluster import NodeProcess
 from orbit_lite.cli.demo.bank import Account, transfer
+from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.errors import InvocationFailed, OrbitError
-from orbit_lite.security._replicas import create_files
+from orbit_lite.node.security.replicas import create_files
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.node.cluster.postgres_shop import CONCURRENCY, Desk, Job
 

@@ -7,11 +7,11 @@ import pytest
 from grpclib.const import Cardinality
 
 from orbit_lite import NodeId, OrbitNode
-from orbit_lite._admin.status.diagnosis import DiagnosisClient
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.directory.replicated._leases import Testify as Question
-from orbit_lite.directory.replicated._service import Witnesses
+from orbit_lite.directory.replicated.leases import Testify as Question
+from orbit_lite.directory.replicated.service import Witnesses
 from orbit_lite.errors import OrbitError
+from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from orbit_lite.services import AdminClient
 from tests.laws.members.test_stale_names import HOSTS, MOVED, names, pytestmark  # noqa: F401
 from tests.node.cluster.test_etcd import ready, until

@@ -12,7 +12,7 @@ from types import FunctionType, MethodType, ModuleType
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
-from orbit_lite._store.machine import RecordsMachine
+from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.raft import RaftConfig, proposals
 from orbit_lite.storage import database
 

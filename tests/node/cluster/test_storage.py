@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.scheduled.clock import Clock
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
-from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite.actors.scheduled.clock import Clock
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.model.records import ChangeSet
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.cluster.storage import RaftStorage
+from orbit_lite.transactions.machine import DecisionMachine
 
 
 class Group:

@@ -9,10 +9,10 @@ from contextlib import AsyncExitStack
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._admin.doctor.checks import Verdict, examine
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.model import NodeId
-from orbit_lite.node.cluster._voters import next_voter
+from orbit_lite.node.admin.doctor.checks import Verdict, examine
+from orbit_lite.node.cluster.voters import next_voter
 from orbit_lite.raft import FollowerStatus, RaftConfig
 from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.rpc import Channel

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.node._setup import load_actors
+from orbit_lite.node.setup import load_actors
 
 Write = Callable[[str], str]
 

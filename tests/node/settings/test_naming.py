@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite.actors.store.data_dir import KeptName, keep_name, kept_name
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.settings.naming import check_name, identified, with_raft
-from orbit_lite.storage._data_dir import KeptName, keep_name, kept_name
 
 ME = NodeId("me")
 

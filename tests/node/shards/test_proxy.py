@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.shards.link import Link

@@ -24,9 +24,9 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
+from orbit_lite.actors.wire.calls import write_call
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.converters.actors import write_call
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (
     AuthenticationError,
@@ -39,16 +39,16 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, InvocationRequest, NodeId
 from orbit_lite.model.shards import read_ports, shard_of, shard_tags
+from orbit_lite.node.security.enrolment import join
+from orbit_lite.node.security.record import MACHINE as CERTIFICATES
+from orbit_lite.node.security.record import Revoke, encode
+from orbit_lite.node.services.actors.peer import ActorPeer
 from orbit_lite.raft import ChangeRefused
 from orbit_lite.rpc import Channel, current_call, current_deadline
 from orbit_lite.security import JoinToken
-from orbit_lite.security.enrolment import join
-from orbit_lite.security.record import MACHINE as CERTIFICATES
-from orbit_lite.security.record import Revoke, encode
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient
-from orbit_lite.services.actors.peer import ActorPeer
-from orbit_lite.services.actors.stream import InvocationStream
+from orbit_lite.services.connection.stream import InvocationStream
 from orbit_lite.telemetry.families import HELP
 from tests import needs
 
@@ -68,7 +68,7 @@ def _prepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shards import this module by its name, restart at once, and fail no probe on a busy machine."""
     monkeypatch.syspath_prepend(Path(__file__).parents[3])
     monkeypatch.setattr("orbit_lite.node.shards.slot._RESTART", Backoff(0.01))
-    monkeypatch.setattr("orbit_lite.services.actors._probes._PROBE_TIMEOUT", 60.0)
+    monkeypatch.setattr("orbit_lite.node.services.actors.probes._PROBE_TIMEOUT", 60.0)
     for state in (ENTERED, GO_ON, CUT, ENDED, NODES):
         state.clear()
 
@@ -217,7 +217,7 @@ async def cluster(folder: Path, **settings: Any) -> AsyncIterator[tuple[OrbitNod
 @pytest.fixture
 def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers at the ports that nodes name for their shards."""
-    for module in ("node._local", "services.actors.shards"):
+    for module in ("node.local", "node.services.actors.shards"):
         monkeypatch.setattr(f"orbit_lite.{module}.shard_tags", lambda ports: shard_tags([1] * len(ports)))
 
 
@@ -284,7 +284,7 @@ async def test_a_client_follows_a_node_that_restarts_with_other_shards() -> None
 
 
 async def test_a_peer_forgets_the_old_ports_of_a_node_that_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite.services.actors._routes._LINGER", 0.0)
+    monkeypatch.setattr("orbit_lite.node.services.actors.routes._LINGER", 0.0)
     async with OrbitNode(port=0) as peer:
         ports: list[int] = []
         for _ in range(2):

@@ -4,7 +4,7 @@ import pytest
 
 from orbit_lite import NodeId
 from orbit_lite.raft import Role, TimeoutNowRequest, TransferFailed
-from orbit_lite.raft.core._departure import check_may_take_over, insistence
+from orbit_lite.raft.core.departure import check_may_take_over, insistence
 
 N2 = NodeId("n2")
 

@@ -7,8 +7,8 @@ import pytest
 
 from orbit_lite.model import AppendEntriesRequest, NodeId
 from orbit_lite.raft import RaftConfig, Role, TimeoutNowRequest
-from orbit_lite.raft.core._patience import Patience
 from orbit_lite.raft.core.messages import Outgoing
+from orbit_lite.raft.core.patience import Patience
 from orbit_lite.raft.metrics import RaftMetrics
 
 N2, N3 = NodeId("n2"), NodeId("n3")

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, OrbitError, RaftConfig, RaftConsensus, start_raft_server
-from orbit_lite.raft._members.session_limit import saved_limit
+from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import virtual_time
 from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Journal, until

@@ -15,8 +15,8 @@ import pytest
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import RaftConfig, RaftConsensus
-from orbit_lite.raft._members import retention
-from orbit_lite.raft._members.retention import LogSpace, limit_of
+from orbit_lite.raft.members import retention
+from orbit_lite.raft.members.retention import LogSpace, limit_of
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import SqliteLogStore

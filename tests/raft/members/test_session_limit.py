@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus
 from orbit_lite.raft import Configuration, Member, RaftConfig, SessionForgotten
-from orbit_lite.raft._members.session_limit import saved_limit
+from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork

@@ -6,7 +6,7 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import WipedNode
-from orbit_lite.raft._members.vouching import Vouching
+from orbit_lite.raft.members.vouching import Vouching
 from orbit_lite.raft.trust import Introduction
 
 ME, MEMBER, NEW, STRANGER = (NodeId(name) for name in ("me", "member", "new", "stranger"))

@@ -8,8 +8,8 @@ import pytest
 
 from benchmarks.cluster.failover import callers_of
 from benchmarks.served import NODES, serving
-from orbit_lite._admin.doctor.checks import examine
-from orbit_lite.cli._cluster.doctor import see
+from orbit_lite.cli.cluster.doctor import see
+from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.rpc import Channel
 from orbit_lite.services import AdminClient, RaftAdminClient
 from tests import needs

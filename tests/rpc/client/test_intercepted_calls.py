@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager
 import pytest
 from grpclib.const import Cardinality, Handler
 
+from orbit_lite._base.fast import FAST
 from orbit_lite.errors import OrbitError
-from orbit_lite.fast import FAST
 from orbit_lite.rpc import ClientCall, ConnectionPool, Deadline, NotFound, Server
-from orbit_lite.rpc.client._calls.stream import ClientStream
+from orbit_lite.rpc.client.calls.stream import ClientStream
 
 PATH = "/test.Shop/Buy"
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from orbit_lite.rpc import BalancedChannel, ConnectionPool, RetryConfig, Server, TransportConfig
-from orbit_lite.rpc.client._names import KEPT_TIME, SocketAddress, _alternate_families, addresses_of, connect_to_any
+from orbit_lite.rpc.client.names import KEPT_TIME, SocketAddress, _alternate_families, addresses_of, connect_to_any
 from orbit_lite.testing.clock import virtual_time
 from tests import needs
 from tests.rpc.test_slow_streams import Rows, get

@@ -25,7 +25,7 @@ from orbit_lite.rpc import (
     Server,
     TransportConfig,
 )
-from orbit_lite.rpc.client._proxy import proxy_of
+from orbit_lite.rpc.client.proxy import proxy_of
 from orbit_lite.rpc.tls import client_context
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 from tests.rpc.web.hosting import hosted

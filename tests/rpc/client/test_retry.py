@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.backoff import FAILOVER, Backoff
+from orbit_lite._base.backoff import FAILOVER, Backoff
 from orbit_lite.errors import (
     ConnectError,
     ConnectionLost,

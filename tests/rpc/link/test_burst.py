@@ -5,7 +5,7 @@ from itertools import groupby
 
 import pytest
 
-from orbit_lite.rpc.link import _burst
+from orbit_lite.rpc.link import burst as _burst
 from tests.rpc.link.test_stream import opened
 
 

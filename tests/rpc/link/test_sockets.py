@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from orbit_lite._system import PROBE_INTERVAL_OPTION, USER_TIMEOUT_OPTION
+from orbit_lite._base.system import PROBE_INTERVAL_OPTION, USER_TIMEOUT_OPTION
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.sockets import tune
 

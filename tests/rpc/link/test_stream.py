@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit_lite.http2.errors import ErrorCode
-from orbit_lite.rpc.link._burst import BURST
+from orbit_lite.rpc.link.burst import BURST
 from orbit_lite.rpc.link.endings import ConnectionEnded, StreamReset
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.metadata import Headers

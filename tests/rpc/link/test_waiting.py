@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit_lite.rpc.link._budget import Backlog, Load
+from orbit_lite.rpc.link.budget import Backlog, Load
 from orbit_lite.rpc.link.waiting import PACE, Places, Watchers
 
 

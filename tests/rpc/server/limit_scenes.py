@@ -4,8 +4,8 @@ import asyncio
 from collections import Counter
 from random import Random
 
-from orbit_lite.rpc.server._calls.method_limit import QUICK, MethodLimit
-from orbit_lite.rpc.server._calls.wakes import Wakes
+from orbit_lite.rpc.server.method_limit import QUICK, MethodLimit
+from orbit_lite.rpc.server.wakes import Wakes
 
 
 class Scene:

@@ -29,7 +29,7 @@ from orbit_lite.rpc import (
     current_call,
     deadline_scope,
 )
-from orbit_lite.rpc.link._burst import BURST
+from orbit_lite.rpc.link.burst import BURST
 from orbit_lite.telemetry.metrics import BATCH
 from tests import needs
 from tests.rpc.web.hosting import both_carriers

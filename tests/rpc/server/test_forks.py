@@ -6,7 +6,7 @@ from textwrap import dedent
 
 import pytest
 
-from orbit_lite._system.sockets import BALANCES_PORTS
+from orbit_lite._base.system.sockets import BALANCES_PORTS
 from tests import needs
 
 pytestmark = [pytest.mark.slow, needs.fork]

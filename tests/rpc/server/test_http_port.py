@@ -10,8 +10,8 @@ from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 
-from orbit_lite.rpc.server._http1 import CONNECTION
-from orbit_lite.rpc.server._http1.port import HttpPort
+from orbit_lite.rpc.server.http1 import CONNECTION
+from orbit_lite.rpc.server.http1.port import HttpPort
 
 PATIENCE = 20
 

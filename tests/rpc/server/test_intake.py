@@ -10,7 +10,7 @@ import pytest
 
 from orbit_lite.errors import Executed
 from orbit_lite.rpc import DeadlineExceeded, Internal
-from orbit_lite.rpc.link._budget import Backlog, Load
+from orbit_lite.rpc.link.budget import Backlog, Load
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
 from orbit_lite.rpc.server.intake import Intake

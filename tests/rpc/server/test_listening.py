@@ -10,8 +10,8 @@ from uuid import uuid4
 
 import pytest
 
-from orbit_lite._system.processes import most_files
-from orbit_lite._system.sockets import bound_socket
+from orbit_lite._base.system.processes import most_files
+from orbit_lite._base.system.sockets import bound_socket
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.rpc.server.listening import Listeners
 from tests import needs

@@ -26,7 +26,7 @@ FLOODS = [WAVE << n for n in range(3, 8)]
 @pytest.fixture(autouse=True)
 def distant_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the client go on sending, as it would from another process. Here the server's work blocks its loop, too."""
-    monkeypatch.setattr("orbit_lite.rpc.link._catch_up.BUSY_REST", math.inf)
+    monkeypatch.setattr("orbit_lite.rpc.link.catch_up.BUSY_REST", math.inf)
 
 
 class Busy:

@@ -36,7 +36,7 @@ from orbit_lite.rpc import (
     deadline_scope,
     in_thread,
 )
-from orbit_lite.rpc.server._threads import pool
+from orbit_lite.rpc.server.threads import pool
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 
 pytestmark = pytest.mark.pypy

@@ -5,8 +5,8 @@ from math import inf
 
 import pytest
 
-from orbit_lite.rpc.server._calls.method_limit import MethodLimit
-from orbit_lite.rpc.server._calls.wakes import Wakes
+from orbit_lite.rpc.server.method_limit import MethodLimit
+from orbit_lite.rpc.server.wakes import Wakes
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,8 @@ async def main(worker):
 if __name__ == "__main__":
     logging.basicConfig(format="log %(message)s", stream=sys.stdout)
     if "unshared" in sys.argv:
-        from orbit_lite.rpc.server import _binding, workers
+        from orbit_lite.rpc.server import binding as _binding
+        from orbit_lite.rpc.server import workers
         workers.BALANCES_PORTS = _binding.BALANCES_PORTS = False
     if "handles" in sys.argv:
         signal.signal(signal.SIGHUP, lambda *_: say("hung up"))
@@ -364,7 +365,7 @@ def test_sighup_ends_the_program_only_if_its_terminal_has_closed(start, case, st
 def test_a_terminal_that_closes_just_after_its_sighup_ends_the_process():
     program = """
 import signal, time
-from orbit_lite._system import signals
+from orbit_lite._base.system import signals
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 answers = iter([True, True])  # at the start, and at the signal
 signals._has_terminal = lambda: next(answers, False)

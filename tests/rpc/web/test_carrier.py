@@ -6,10 +6,10 @@ import inspect
 import pytest
 
 from orbit_lite.rpc.client import call as client_call
-from orbit_lite.rpc.client._calls import driven
-from orbit_lite.rpc.client._calls import stream as client_stream
+from orbit_lite.rpc.client.calls import driven
+from orbit_lite.rpc.client.calls import stream as client_stream
 from orbit_lite.rpc.link import stream
-from orbit_lite.rpc.link._carrier import Carrier, Flow
+from orbit_lite.rpc.link.carrier import Carrier, Flow
 from orbit_lite.rpc.server import call, intake, queueing
 
 

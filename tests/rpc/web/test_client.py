@@ -28,7 +28,7 @@ from orbit_lite.rpc import (
     Unavailable,
     Unimplemented,
 )
-from orbit_lite.rpc.client._web import connection, http1
+from orbit_lite.rpc.client.web import connection, http1
 from orbit_lite.rpc.tls import client_context
 from tests import needs
 from tests.rpc.web.hosting import hosted

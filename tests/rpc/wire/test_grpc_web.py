@@ -8,8 +8,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite.rpc.wire._grpc_web import MAX_HEADERS, Base64Reader, ResponseReader, trailers_frame
-from orbit_lite.rpc.wire._web_forms import ConnectUnary
+from orbit_lite.rpc.wire.grpc_web import MAX_HEADERS, Base64Reader, ResponseReader, trailers_frame
+from orbit_lite.rpc.wire.web_forms import ConnectUnary
 from tests.rpc.web.service import frame
 
 cuts = st.lists(st.integers(0, 80))

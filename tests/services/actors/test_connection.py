@@ -42,7 +42,7 @@ from orbit_lite.rpc import Cancelled, Channel, Metadata, Method, RpcError, Serve
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.rpc.wire import sub_messages
 from orbit_lite.services import OrbitConnectionService
-from orbit_lite.services.actors.connection import OPEN_STREAM
+from orbit_lite.services.connection.service import OPEN_STREAM
 from orbit_lite.testing import strategies
 from orbit_proto.orbit.shared import (
     ConnectionInfoRequestProto,

@@ -21,7 +21,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import InvocationError
 from orbit_lite.rpc import Status, rpc_error
-from orbit_lite.services.actors.invocation_errors import read_error, write_error
+from orbit_lite.services.connection.errors import read_error, write_error
 
 
 def through_the_wire(error: OrbitError) -> OrbitError:

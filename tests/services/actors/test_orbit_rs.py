@@ -32,7 +32,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import InvocationError, InvocationRequest, InvocationResponse
 from orbit_lite.rpc import Cardinality, Channel, current_call
 from orbit_lite.services import InvocationStream, OrbitConnectionService
-from orbit_lite.services.actors.connection import OPEN_STREAM
+from orbit_lite.services.connection.service import OPEN_STREAM
 from orbit_proto.orbit.shared import ConnectionServiceBase, MessageProto
 
 REMOTE = AddressableReference.of("Remote", 7)

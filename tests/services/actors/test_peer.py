@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.converters.actors import write_call, write_result
+from orbit_lite.actors.wire.calls import write_call, write_result
 from orbit_lite.errors import InvocationFailed, OrbitError, Status
 from orbit_lite.model import AddressableReference
+from orbit_lite.node.services.actors.peer import INVOKE, ActorPeer
 from orbit_lite.rpc import Channel, Unimplemented
 from orbit_lite.services import ActorsService
-from orbit_lite.services.actors.peer import INVOKE, ActorPeer
 
 CALL = write_call(AddressableReference.of("T", "k"), "m", "[]")
 

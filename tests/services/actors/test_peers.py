@@ -15,10 +15,13 @@ import pytest
 
 from orbit_lite import NodeConfig, OrbitNode, actor
 from orbit_lite.actors import ActorConfig
-from orbit_lite.converters.actors import write_call, write_result
+from orbit_lite.actors.wire.calls import write_call, write_result
 from orbit_lite.errors import ConnectError, ConnectionLost, Executed, NodeNotFound
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 from orbit_lite.model.participation import TransactionContext
+from orbit_lite.node.services.actors.peer import ActorPeer
+from orbit_lite.node.services.actors.peers import PeerStreams
+from orbit_lite.node.services.transactions.participation import TransactionPeers
 from orbit_lite.rpc import (
     CallContext,
     Channel,
@@ -32,9 +35,6 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.context import call_scope
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services import ActorsService, OrbitConnectionService
-from orbit_lite.services.actors.peer import ActorPeer
-from orbit_lite.services.actors.peers import PeerStreams
-from orbit_lite.services.transactions.participation import TransactionPeers
 
 SELF, PEER = NodeId("n1"), NodeId("n2")
 
@@ -135,7 +135,7 @@ async def test_a_node_that_has_moved_is_called_at_its_new_address(
 async def test_forwarded_calls_follow_a_node_that_has_moved(
     cluster: Cluster, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.services.actors.peers.monotonic", itertools.count().__next__)  # seconds pass
+    monkeypatch.setattr("orbit_lite.node.services.actors.peers.monotonic", itertools.count().__next__)  # seconds pass
     call, endpoints = write_call(request().reference, "m", "[]"), []
     for _ in range(2):
         endpoints.append(await cluster.add(PEER))
@@ -146,7 +146,7 @@ async def test_forwarded_calls_follow_a_node_that_has_moved(
 async def test_forwarded_calls_do_not_go_to_a_forgotten_node(
     cluster: Cluster, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orbit_lite.services.actors.peers._FRESH", 3600.0)
+    monkeypatch.setattr("orbit_lite.node.services.actors.peers._FRESH", 3600.0)
     call = write_call(request().reference, "m", "[]")
     await cluster.add(PEER)
     await peers.pass_on(PEER, call, attempts=1, timeout=30.0)

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import AddressableReference, Channel, Message, NodeId, OrbitNode, actor, workflow
-from orbit_lite._values.arguments import render_arguments
-from orbit_lite.backoff import FAILOVER
+from orbit_lite._base.backoff import FAILOVER
+from orbit_lite.actors.values.arguments import render_arguments
 from orbit_lite.errors import AddressableNotFound, ConnectionLost, DrainingError, InvocationFailed, OverloadedError
 from orbit_lite.model import InvocationRequest
 from orbit_lite.rpc import current_call
 from orbit_lite.services import InvocationStream, OrbitConnectionService
-from orbit_lite.services.actors._retrying import StreamRetries
+from orbit_lite.services.connection.retrying import StreamRetries
 from orbit_lite.testing import virtual_time
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import codec
-from orbit_lite.converters.actors import read_result, write_call
+from orbit_lite.actors.wire.calls import read_result, write_call
 from orbit_lite.errors import (
     AddressableNotFound,
     AuthenticationError,
@@ -22,6 +22,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 from orbit_lite.model.ports import PassOn, Sink
+from orbit_lite.node.services.actors.peer import ActorPeer
 from orbit_lite.rpc import (
     Channel,
     Deadline,
@@ -33,7 +34,6 @@ from orbit_lite.rpc import (
     deadline_scope,
 )
 from orbit_lite.services import ActorsService
-from orbit_lite.services.actors.peer import ActorPeer
 from orbit_proto.orbit import lite
 from tests import needs
 

@@ -551,7 +551,7 @@ async def test_a_stream_with_calls_is_reset_and_not_ended() -> None:
 
 
 async def test_a_peer_that_does_not_end_the_stream_is_not_waited_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite.services.actors.stream.CLOSE_GRACE", 0.0)
+    monkeypatch.setattr("orbit_lite.services.connection.stream.CLOSE_GRACE", 0.0)
     stream, lines, line = await open_stream()
     lines.ends = False
     await stream.close()

@@ -14,7 +14,7 @@ from orbit_lite.model import LiteCommand
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.rpc import ConnectionPool, Server, TransportConfig
 from orbit_lite.services import raft_services
-from orbit_lite.services.raft import _silence
+from orbit_lite.services.raft import silence
 from orbit_lite.services.raft.links import Purpose
 from orbit_lite.storage import MemoryLogStore
 from relay import Relay
@@ -174,7 +174,7 @@ async def test_a_dead_connection_for_entries_is_left_early_and_its_timeout_spare
 
 
 async def test_a_copy_shows_signs_of_life_only_while_the_bytes_of_a_piece_move(form, monkeypatch):
-    monkeypatch.setattr(_silence, "_SIGN", 0.1)
+    monkeypatch.setattr(silence, "_SIGN", 0.1)
     piece = StatePiece(7, LARGE[: RATE // 2])
 
     async def send_state(machine, index):

@@ -7,9 +7,9 @@ import pytest
 from orbit_lite import NodeId, OrbitError
 from orbit_lite.errors import DrainingError
 from orbit_lite.rpc import Channel, ConnectionPool, DrainResult, ServerConfig, TransportConfig, deadline_scope
-from orbit_lite.services.raft import _standby
-from orbit_lite.services.raft._standby import stand_by
+from orbit_lite.services.raft import standby
 from orbit_lite.services.raft.links import IDENTIFY, PeerLink, Purpose
+from orbit_lite.services.raft.standby import stand_by
 from orbit_proto.orbit import lite
 from tests.laws.members.deployment import WRITE, deployed, until
 
@@ -94,7 +94,7 @@ async def test_a_silent_spare_connection_is_tested_and_replaced_if_it_is_dead(wa
         await stand_by(link, us.node)
         assert first.last_received == heard_at
 
-        monkeypatch.setattr(_standby, "_QUIET", 0.05)
+        monkeypatch.setattr(standby, "_QUIET", 0.05)
         await stand_by(link, us.node)
         assert connection() is first
         assert first.last_received > heard_at

@@ -10,7 +10,7 @@ import pytest
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
 from orbit_lite.raft import ChangeRefused
 from orbit_lite.services import RaftAdminService
-from orbit_lite.storage import MemoryLogStore, SqliteLogStore, _kept, contents, export_snapshot, read_backup
+from orbit_lite.storage import MemoryLogStore, SqliteLogStore, contents, export_snapshot, kept, read_backup
 from orbit_lite.storage.rows import load_entry
 from orbit_lite.testing.log_store_contract import entries_of
 from tests.raft.test_consensus import Ledger
@@ -161,7 +161,7 @@ def test_a_store_takes_a_write_while_a_backup_checks_its_entries(tmp_path, monke
                 assert not writer.is_alive()
             return load_entry(row, before)
 
-        for module in (contents, _kept):
+        for module in (contents, kept):
             monkeypatch.setattr(module, "load_entry", load_beside_a_write)
         export_snapshot(store, tmp_path / "backup", through=written_index - 1)
         assert store.load().entries[-1].term == 2
@@ -219,7 +219,7 @@ async def test_commands_take_the_folder_of_a_store(member, table, command, tmp_p
 
 
 async def test_the_log_of_a_node_is_not_backed_up_without_its_data_folder(command, tmp_path):
-    from orbit_lite.storage._data_dir import KeptName, keep_name  # the network wheel lacks it
+    from orbit_lite.actors.store.data_dir import KeptName, keep_name  # the network wheel lacks it
 
     SqliteLogStore.open(tmp_path / "raft").close()
     keep_name(tmp_path, KeptName(A))

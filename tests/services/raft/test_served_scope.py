@@ -3,8 +3,8 @@
 import pytest
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.raft._members.peers import Peers
 from orbit_lite.raft.exchange import Exchange
+from orbit_lite.raft.members.peers import Peers
 from orbit_lite.rpc import deadline_scope
 from orbit_lite.rpc.context import current_deadline
 from tests.laws.members.deployment import deployed

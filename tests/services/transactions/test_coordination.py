@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit_lite import DurableList
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors import ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.errors import (
     ClusterError,
     InvocationFailed,
@@ -27,12 +27,12 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node import OrbitClient
+from orbit_lite.node.services.actors.peers import PeerStreams
+from orbit_lite.node.services.transactions import coordination
+from orbit_lite.node.services.transactions.participation import TransactionPeers, TransactionPeerService
 from orbit_lite.rpc import Channel, ConnectionPool, InvalidArgument, Server
 from orbit_lite.services import ActorsService, TransactionsService
-from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.callers import CLUSTER_METADATA
-from orbit_lite.services.transactions import coordination
-from orbit_lite.services.transactions.participation import TransactionPeers, TransactionPeerService
 from orbit_proto.orbit import lite
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from orbit_lite.errors import ConversionError
 from orbit_lite.model import AddressableReference, Commit, Int32Key, NodeId, TransactionId
 from orbit_lite.rpc import CallContext, Metadata
 from orbit_lite.rpc.context import Peer, call_scope
-from orbit_lite.services.transactions._key_kinds import KINDS_METADATA, KindReader, kinds_metadata
+from orbit_lite.services.transactions.key_kinds import KINDS_METADATA, KindReader, kinds_metadata
 from orbit_lite.services.transactions.service import MAX_TARGETS
 from orbit_lite.testing import strategies
 

@@ -42,12 +42,12 @@ class Link(Relay):
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let nodes give up on the database, look at it, and look after their runs within fractions of a second."""
-    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 0.3)
-    monkeypatch.setattr("orbit_lite._store.postgres.store._READ_PATIENCE", 0.1)
-    monkeypatch.setattr("orbit_lite._store.postgres.upkeep._PROBE", 0.1)
+    monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 0.3)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.store._READ_PATIENCE", 0.1)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.upkeep._PROBE", 0.1)
     monkeypatch.setattr("orbit_lite.node.cluster.database._CHECK_INTERVAL", 0.1)
-    monkeypatch.setattr("orbit_lite._actors.workflows.activation.recoveries._MIN_DELAY", 200)
-    monkeypatch.setattr("orbit_lite._actors.workflows.activation.recoveries._MAX_DELAY", 200)
+    monkeypatch.setattr("orbit_lite.actors.workflows.activation.recoveries._MIN_DELAY", 200)
+    monkeypatch.setattr("orbit_lite.actors.workflows.activation.recoveries._MAX_DELAY", 200)
 
 
 async def until(condition: Callable[[], object]) -> None:

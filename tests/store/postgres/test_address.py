@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._store.postgres.address import Address
+from orbit_lite.actors.store.postgres.address import Address
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node import NodeConfig
 

@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.connection import Connection
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.actors.store.postgres.connection import Connection
 from orbit_lite.errors import Executed, StateUnavailable
 
 

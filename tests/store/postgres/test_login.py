@@ -20,9 +20,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.connection import Connection
-from orbit_lite._store.postgres.login import Login, Refused
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.actors.store.postgres.connection import Connection
+from orbit_lite.actors.store.postgres.login import Login, Refused
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.testing.postgres import LocalPostgres
 

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.layers import Recent
-from orbit_lite._store.machine import LoneLog, RecordsMachine
-from orbit_lite._store.postgres.moving import _copy, move_records, open_store
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.layers import Recent
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store.postgres.moving import _copy, move_records, open_store
 from orbit_lite.errors import CommitRefused, StateUnavailable, UniqueViolation
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._rows import IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from orbit_lite.model.records import Change, ChangeSet, Life
+from orbit_lite.model.rows import IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 
 if TYPE_CHECKING:
     from tests.store.conftest import Connect

@@ -10,11 +10,11 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_lite._store.machine import ACTORS
-from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.authors import WRITES_PER_ROW
-from orbit_lite._store.postgres.connection import Connection
-from orbit_lite._store.postgres.upkeep import Upkeep
+from orbit_lite.actors.store.machine import ACTORS
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.actors.store.postgres.authors import WRITES_PER_ROW
+from orbit_lite.actors.store.postgres.connection import Connection
+from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.model import LaterCall
 from orbit_lite.model.records import ChangeSet
@@ -135,7 +135,7 @@ async def test_upgrading_tidying_and_counting_need_no_third_connection(connect, 
 async def test_exports_take_turns(connect, monkeypatch):
     _, store = await connect()
     with store._snapshot(), store._snapshot(), monkeypatch.context() as patch:
-        patch.setattr("orbit_lite._store.postgres.database._SNAPSHOT_PATIENCE", 0)
+        patch.setattr("orbit_lite.actors.store.postgres.database._SNAPSHOT_PATIENCE", 0)
         with pytest.raises(StateUnavailable, match="other exports"), store._snapshot():
             pass
     with store._snapshot() as snapshot:
@@ -147,7 +147,7 @@ async def test_exports_take_turns(connect, monkeypatch):
 async def test_no_node_reports_a_visible_commit_that_the_standby_lacks(connect, postgres, monkeypatch, question):
     (journal, _), (other, store) = await connect(), await connect()
     changes = replace(await change(journal, answers={"pay": "1"}), transaction="pay", begun=journal.index)
-    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 0.0)
+    monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 0.0)
     async with standby_away(postgres):
         await cancel_wait(postgres, journal.commit(changes))
         assert await store.database.reader.run("SELECT version FROM $schema.records") == [[1]]

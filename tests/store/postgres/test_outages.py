@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, OrbitNode, actor, workflow
-from orbit_lite._actors.registry import actor_type_of
-from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite.actors.registry import actor_type_of
+from orbit_lite.actors.runs.reading import saved_run
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing.postgres import LocalPostgres
@@ -219,7 +219,7 @@ async def test_a_steps_own_failure_counts_also_after_an_outage(link: Link) -> No
 
 @pytest.mark.slow
 async def test_an_outage_uses_up_no_attempt_of_a_scheduled_call(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 60)  # so that the end of the attempt is saved
+    monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 60)  # so that the end of the attempt is saved
     async with node_with(link.url) as node:
         await node.actor(Till, "later").add(1)
         await node.actor(Sale, "a").remind()
@@ -273,7 +273,7 @@ async def test_a_node_that_stops_in_an_outage_cancels_the_steps_that_it_has_kept
 
 
 async def test_outages_do_not_count_as_losses_of_a_run(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orbit_lite._actors.workflows.execution.execution._MAX_LOSSES", 1)
+    monkeypatch.setattr("orbit_lite.actors.workflows.execution.execution._MAX_LOSSES", 1)
     async with node_with(link.url) as node:
         run = await node.launch(node.actor(Sale, "a").sell, "row")
         await until(lambda: world.events["row"])

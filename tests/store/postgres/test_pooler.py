@@ -18,15 +18,15 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitNode
-from orbit_lite._store.postgres.address import Address
-from orbit_lite._store.postgres.connection import Connection
-from orbit_lite._store.postgres.database import Database
+from orbit_lite.actors.store.postgres.address import Address
+from orbit_lite.actors.store.postgres.connection import Connection
+from orbit_lite.actors.store.postgres.database import Database
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._rows import ScanRows, SpaceChange
 from orbit_lite.model.records import Change, ChangeSet
-from orbit_lite.testing._ports import reserve
+from orbit_lite.model.rows import ScanRows, SpaceChange
+from orbit_lite.testing.ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres
 
 CONFIG = """

@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from orbit_lite._store.dump import parts_of
+from orbit_lite.actors.store.dump import parts_of
 from orbit_lite.model import LaterCall
-from orbit_lite.model._rows import GetActors, IndexKey, SpaceChange
 from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.model.rows import GetActors, IndexKey, SpaceChange
 from orbit_proto.orbit import lite
 from tests.store.postgres.faults import Link
 from tests.store.postgres.test_rows import A_ROW, ALICE, BOB, account, save

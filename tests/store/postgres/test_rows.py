@@ -13,12 +13,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode
-from orbit_lite._store.postgres.keys import position
-from orbit_lite._store.postgres.upkeep import Upkeep
+from orbit_lite.actors.store.postgres.keys import position
+from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.errors import CommitRefused, UniqueViolation
 from orbit_lite.model import AddressableReference
-from orbit_lite.model._rows import GetActors, GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.model.rows import GetActors, GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from releases import EARLIER
 
 pytestmark = pytest.mark.same_everywhere
@@ -81,7 +81,7 @@ def test_the_ids_of_entries_order_by_key_whatever_the_actor(one, other):
 async def test_the_schema_of_the_last_release_is_upgraded_by_the_first_index_key(
     connect, postgres, database_url, monkeypatch
 ):
-    monkeypatch.setattr("orbit_lite._store.postgres.upkeep._ROWS", 2)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.upkeep._ROWS", 2)
     dump = (EARLIER / "c440b405/postgres.sql").read_text(encoding="utf-8")
     postgres.sql(dump.replace("orbit_recorded", database_url.rpartition("=")[2]))
     journal, store = await connect()
@@ -144,7 +144,7 @@ async def test_the_upgrade_waits_for_a_member_that_lacks_the_database(postgres, 
 
 
 async def test_a_long_reader_delays_the_upgrade_but_not_other_commits(connect, monkeypatch):
-    monkeypatch.setattr("orbit_lite._store.postgres.database._UPGRADE_PAUSE", 0.0)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.database._UPGRADE_PAUSE", 0.0)
     (journal, store), (_, dump) = await connect(), await connect()
     await dump.database.writer.run("BEGIN")
     await dump.database.writer.run("SELECT count(*) FROM $schema.records")
@@ -279,7 +279,7 @@ async def test_the_longest_keys_fit_into_the_indexes(connect):
 
 
 async def test_dropped_rows_are_deleted_in_the_background_and_no_others(connect, monkeypatch):
-    monkeypatch.setattr("orbit_lite._store.postgres.upkeep._ROWS", 2)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.upkeep._ROWS", 2)
     journal, store = await connect()
     full = SpaceChange({bytes([number]): b"old" for number in range(5)})
     alice = await save(journal, ALICE, spaces={"cleared": full, "trimmed": full})

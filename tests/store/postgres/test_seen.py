@@ -2,12 +2,12 @@
 
 import pytest
 
-from orbit_lite._store.postgres.connection import Connection
+from orbit_lite.actors.store.postgres.connection import Connection
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model import LaterCall
-from orbit_lite.model._rows import SpaceChange
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.model.rows import SpaceChange
 from tests.store.postgres.test_rows import A_ROW, ALICE, BOB, save, then
 
 pytestmark = pytest.mark.same_everywhere

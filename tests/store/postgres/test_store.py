@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.machine import ACTORS
-from orbit_lite._store.ports import Counts
-from orbit_lite._store.postgres.upkeep import Upkeep
-from orbit_lite._store.rules import RecordsState
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import ACTORS
+from orbit_lite.actors.store.ports import Counts
+from orbit_lite.actors.store.postgres.upkeep import Upkeep
+from orbit_lite.actors.store.rules import RecordsState
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
 from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model.records import Change, ChangeSet, TransactionEnd
@@ -104,7 +104,7 @@ async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_th
 ) -> None:
     journal, store = await connect()
     changes = await change(journal)
-    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 0.0)
+    monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 0.0)
     store.database.writer._driver._usock.settimeout(0.05)
     postgres.pause()
     try:

@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, read_only, workflow
-from orbit_lite._two_phase.entries import Close, encode
-from orbit_lite._two_phase.participant import branch_name
 from orbit_lite.errors import ClusterError, CommitRefused, Executed, TimeoutError
 from orbit_lite.model import AddressableReference, TransactionId
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.rpc import Channel
 from orbit_lite.testing.postgres import LocalPostgres
+from orbit_lite.transactions.entries import Close, encode
+from orbit_lite.transactions.participant import branch_name
 from orbit_proto.orbit import lite
 from tests.store.postgres.faults import Link, hurry, until
 from tests.store.postgres.test_pooler import pooling
@@ -34,8 +34,8 @@ line = Queue("line", concurrency=1)
 def _new_world(monkeypatch: pytest.MonkeyPatch) -> None:
     hurry(monkeypatch)
     # A node connects again after the other one has upgraded the schema, and its read or commit must outlast that.
-    monkeypatch.setattr("orbit_lite._store.postgres.store._READ_PATIENCE", 10)
-    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 10)
+    monkeypatch.setattr("orbit_lite.actors.store.postgres.store._READ_PATIENCE", 10)
+    monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 10)
     begun.clear()
     ended.clear()
 

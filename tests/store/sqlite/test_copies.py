@@ -9,9 +9,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from orbit_lite._store.dump import Choice
-from orbit_lite._store.machine import RecordsMachine
-from orbit_lite._store.sqlite import copies, receiving
+from orbit_lite.actors.store.dump import Choice
+from orbit_lite.actors.store.machine import RecordsMachine
+from orbit_lite.actors.store.sqlite import copies, receiving
 from orbit_lite.errors import ConnectionLost, StateUnavailable
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.raft.pieces import close, size_of

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import OrbitError, OrbitNode, actor
-from orbit_lite._store import machine
-from orbit_lite._store.sqlite import tables
-from orbit_lite._store.sqlite.checking import check_records
-from orbit_lite._store.sqlite.opening import ASIDE, FILE, open_tables
+from orbit_lite.actors.store import machine
+from orbit_lite.actors.store.sqlite import tables
+from orbit_lite.actors.store.sqlite.checking import check_records
+from orbit_lite.actors.store.sqlite.opening import ASIDE, FILE, open_tables
 from orbit_lite.raft import StoreLocked
 
 

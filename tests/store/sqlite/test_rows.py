@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._store import machine as _machine
-from orbit_lite._store.journal import Journal
-from orbit_lite._store.layers import SortedKeys
-from orbit_lite._store.machine import LoneLog, RecordsMachine
+from orbit_lite.actors.store import machine as _machine
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.layers import SortedKeys
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.model import AddressableReference, StringKey
-from orbit_lite.model._rows import GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.model.rows import GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from orbit_lite.raft import StoreCorrupt
 
 pytestmark = [pytest.mark.same_everywhere, pytest.mark.quick]

@@ -50,7 +50,7 @@ def generate(name, folder):
         pytest.skip("protoc is not installed")
     program = f"""if True:
         from pathlib import Path
-        from orbit_lite._generator import protoc
+        from orbit_lite.cli.generator import protoc
 
         generated = protoc.generate(["{name}.proto"], include=[Path({str(HERE)!r})], nullable=True)
         for path, content in generated.files.items():
@@ -256,4 +256,4 @@ async def test_a_wrong_argument_is_refused_before_any_call(options):
 def test_only_the_network_layer_is_imported():
     program = "import sys; from orbit_lite.testing import check_services; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
-    assert not re.findall(r"orbit_lite\.(?:_actors|_values|_store|node|_runner|cli|testing\.(?:sim|_scen))", loaded)
+    assert not re.findall(r"orbit_lite\.(?:actors|node|cli|testing\.simulation)", loaded)

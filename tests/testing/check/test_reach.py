@@ -84,7 +84,7 @@ async def test_the_correct_library_passes_without_a_warning(open_library):
 
 @pytest.mark.parametrize("surname", ["Austen", "\0"], ids=["stored", "stored before a crash"])
 async def test_the_program_for_a_second_page_fills_the_list(api, open_library, monkeypatch, surname):
-    monkeypatch.setattr("orbit_lite.testing._check.exploring._SHRINKING_CALLS", 0)
+    monkeypatch.setattr("orbit_lite.testing.check.exploring._SHRINKING_CALLS", 0)
     library = open_library("SecondPage", "NullInAuthor")
     book = api.Book(title="Emma", author=api.Author(surname=surname))
     known = [api.CreateBookRequest(parent=library.shelf.name, book_id=key, book=book) for key in ("emma", "emma2")]

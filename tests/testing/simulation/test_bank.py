@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._actors.call import ActorCall
+from orbit_lite.actors.call import ActorCall
+from orbit_lite.node.testing.simulation.actors import BANK_FAULTS, run_bank
 from orbit_lite.testing.simulation import run_seeds
-from orbit_lite.testing.simulation.actors import BANK_FAULTS, run_bank
 
 BATCH = 6
 

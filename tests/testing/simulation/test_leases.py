@@ -7,8 +7,8 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from orbit_lite.cli._develop.sim import sim
-from orbit_lite.testing.simulation._leases import run_leases
+from orbit_lite.cli.develop.sim import sim
+from orbit_lite.node.testing.simulation.leases import run_leases
 
 
 @pytest.mark.slow

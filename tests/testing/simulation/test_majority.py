@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from orbit_lite.raft import exchange, replica
-from orbit_lite.raft.core import _pace, _patience, _stalls
+from orbit_lite.raft.core import pace, patience, stalls
 from orbit_lite.testing.simulation import Action, Plan, explain, run_seed
-from orbit_lite.testing.simulation._majority import HARDSHIPS
+from orbit_lite.testing.simulation.majority import HARDSHIPS
 
 LOSS, READS, APPLY, THIN, HIDDEN, NO_SUCCESSOR, UNEQUAL, REPLAY = HARDSHIPS
 SEED = 29  # its transport reports moving bytes
@@ -34,12 +34,12 @@ def test_the_laws_hold_in_a_cluster_of_two(hardship):
 @pytest.mark.parametrize(
     ("hardship", "module", "name", "without", "law"),
     [
-        (LOSS, _stalls, "find_successor", lambda *_: None, "progress"),
-        (THIN, _stalls, "note_movement", lambda *_: None, "stable leader"),
+        (LOSS, stalls, "find_successor", lambda *_: None, "progress"),
+        (THIN, stalls, "note_movement", lambda *_: None, "stable leader"),
         (APPLY, replica, "_SLICE", 1000, "stable leader"),
-        (HIDDEN, _patience, "SLOW_LINK", 1e12, "stable leader"),
-        (NO_SUCCESSOR, _stalls, "can_be_replaced", lambda *_: True, "available reads"),
-        (UNEQUAL, _pace.Pace, "record", lambda *_: None, "bounded lag"),
+        (HIDDEN, patience, "SLOW_LINK", 1e12, "stable leader"),
+        (NO_SUCCESSOR, stalls, "can_be_replaced", lambda *_: True, "available reads"),
+        (UNEQUAL, pace.Pace, "record", lambda *_: None, "bounded lag"),
     ],
 )
 def test_a_rule_that_is_taken_out_is_missed(monkeypatch, *, hardship, module, name, without, law):
@@ -69,7 +69,7 @@ def test_rounds_for_reads_leave_the_places_of_all_other_requests_free(monkeypatc
 
 
 def test_a_failure_is_repeated_with_its_trace(monkeypatch):
-    monkeypatch.setattr(_stalls, "find_successor", lambda *_: None)
+    monkeypatch.setattr(stalls, "find_successor", lambda *_: None)
     report = run(LOSS)
     traced = explain(report)
     assert (traced.rule, traced.digest) == ("progress", report.digest)

@@ -3,8 +3,8 @@
 import pytest
 
 from orbit_lite.errors import TimeoutError
-from orbit_lite.testing.simulation._kernel.network import Call, Network, Weather, links
-from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation.kernel.network import Call, Network, Weather, links
+from orbit_lite.testing.simulation.kernel.world import World
 
 [THERE], [BACK] = links("a", "b"), links("b", "a")
 

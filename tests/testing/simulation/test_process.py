@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from orbit_lite.testing.simulation._kernel.process import Process
-from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation.kernel.process import Process
+from orbit_lite.testing.simulation.kernel.world import World
 
 
 @pytest.fixture

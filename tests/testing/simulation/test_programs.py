@@ -6,11 +6,11 @@ from functools import cache
 
 import pytest
 
-from orbit_lite._actors.call import ActorCall
+from orbit_lite.actors.call import ActorCall
+from orbit_lite.node.testing.simulation.actors.programs.oracle import Change, Unit, broken_rules
+from orbit_lite.node.testing.simulation.actors.programs.run import PROGRAM_EFFECTS, run_programs
+from orbit_lite.node.testing.simulation.actors.seeds import run_actors
 from orbit_lite.testing.simulation import explain
-from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
-from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, run_programs
-from orbit_lite.testing.simulation.actors._seeds import run_actors
 
 SEEDS = [seed for seed in range(1, 28, 2) if seed % 5 != 4]
 report_of = cache(run_actors)

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from orbit_lite.raft import RaftConfig
-from orbit_lite.raft.core import _learners, quorum
+from orbit_lite.raft.core import learners, quorum
 from orbit_lite.testing.simulation import KINDS, SimulationConfig, check_linearizability, run, run_seed
 from orbit_lite.testing.simulation.batch import EFFECTS
 
@@ -89,7 +89,7 @@ def test_a_vote_that_never_comes_under_steady_load_is_noticed(monkeypatch: pytes
     reports = (run_seed(seed, config=config) for seed in range(40))
     loaded = next(report for report in reports if "vote under steady load" in report.coverage)
     assert loaded.ok
-    monkeypatch.setattr(_learners, "_needed_index", lambda raft, _: raft.commit)
+    monkeypatch.setattr(learners, "_needed_index", lambda raft, _: raft.commit)
     assert run_seed(loaded.seed, config=config).rule == "promotion"
 
 

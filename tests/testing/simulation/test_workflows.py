@@ -7,14 +7,14 @@ from functools import cache
 
 import pytest
 
-from orbit_lite._actors.calls import probation
-from orbit_lite._actors.calls.scheduled_work import ScheduledWork
-from orbit_lite._actors.patience import Patience, _try
-from orbit_lite._actors.workflows.activation.inbox import Inbox
-from orbit_lite._actors.workflows.control.starting import Starter
-from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite.testing.simulation.actors._seeds import run_actors
-from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
+from orbit_lite.actors.calls import probation
+from orbit_lite.actors.calls.scheduled_work import ScheduledWork
+from orbit_lite.actors.patience import Patience, _try
+from orbit_lite.actors.workflows.activation.inbox import Inbox
+from orbit_lite.actors.workflows.control.starting import Starter
+from orbit_lite.actors.workflows.execution.ledger import Ledger
+from orbit_lite.node.testing.simulation.actors.seeds import run_actors
+from orbit_lite.node.testing.simulation.actors.workflows.run import WORKFLOW_EFFECTS, run_workflows
 
 SEEDS = range(4, 30, 5)
 report_of = cache(run_actors)

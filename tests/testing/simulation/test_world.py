@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation.kernel.world import World
 
 pytestmark = pytest.mark.quick
 

@@ -9,7 +9,7 @@ from typing import NamedTuple, TypedDict
 import pytest
 
 from orbit_lite import SerializationError, actor
-from orbit_lite._values.forms import form_of
+from orbit_lite.actors.values.forms import form_of
 from orbit_proto.orbit.shared import NodeIdProto
 
 

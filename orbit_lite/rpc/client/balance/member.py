@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 import betterproto
 
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import DrainingError, OrbitError, Status
-from orbit_lite.rpc.client._names import ATTEMPT_DELAY
 from orbit_lite.rpc.client.balance.backend import Backend
 from orbit_lite.rpc.client.breaker import is_fault
+from orbit_lite.rpc.client.names import ATTEMPT_DELAY
 from orbit_lite.rpc.client.pool_endpoint import Observer, PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.link.exchange import Exchange

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NoReturn, TypeVar
 
-from orbit_lite._json_text import parse_json
-from orbit_lite._text import trim
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
+from orbit_lite._base.json_text import parse_json
+from orbit_lite._base.text import trim
 from orbit_lite.config import shown
 from orbit_lite.errors import ConfigurationError, Status
 from orbit_lite.rpc.client.balance.rules import (

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import ActorContext, Queue, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.runs.reading import saved_failures, saved_run, saved_steps
-from orbit_lite._actors.threads import pool
+from orbit_lite.actors.runs.reading import saved_failures, saved_run, saved_steps
+from orbit_lite.actors.threads import pool
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, virtual_time
 
@@ -198,7 +198,7 @@ async def test_a_node_that_wakes_too_late_cancels_its_step(cluster):
 
 @virtual_time
 async def test_lost_leases_pause_no_run(cluster, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.workflows.execution.execution._MAX_LOSSES", 2)
+    monkeypatch.setattr("orbit_lite.actors.workflows.execution.execution._MAX_LOSSES", 2)
     run = await cluster.begin_work(100)
     for _ in range(4):
         await cluster.move()
@@ -334,7 +334,7 @@ async def test_a_stop_reaches_the_function(cluster, stop):
 @virtual_time
 async def test_cleanup_and_the_slot_wait_for_a_thread_on_the_old_node(cluster, stop, cleanup, delay, monkeypatch):
     monkeypatch.setattr(
-        "orbit_lite.testing.cluster.has_working_threads", lambda _: may_end.is_set() and pool.busy_loops
+        "orbit_lite.node.testing.cluster.has_working_threads", lambda _: may_end.is_set() and pool.busy_loops
     )
     may_end = threading.Event()
 

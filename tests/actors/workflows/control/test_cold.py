@@ -10,11 +10,12 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.calls.lifecycle import Lifecycle
-from orbit_lite._actors.idempotency import keyed_id, with_launcher
-from orbit_lite._actors.queues import actor as queue_actor
-from orbit_lite._actors.queues.batcher import Batcher
-from orbit_lite._store.journal import Journal
+from orbit_lite.actors.calls.lifecycle import Lifecycle
+from orbit_lite.actors.idempotency import keyed_id, with_launcher
+from orbit_lite.actors.model.limits import LARGEST_RUN_VALUE
+from orbit_lite.actors.queues import actor as queue_actor
+from orbit_lite.actors.queues.batcher import Batcher
+from orbit_lite.actors.store.journal import Journal
 from orbit_lite.errors import (
     AddressableNotFound,
     CommitRefused,
@@ -25,7 +26,6 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.model import json as strict_json
-from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.model.identifiers import _referred_once
 from orbit_lite.model.records import UNCLAIMED, Change, ChangeSet
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time

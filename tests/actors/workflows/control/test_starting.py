@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from orbit_lite import InvocationFailed, OrbitError, Queue, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.workflows.messages import start_arguments
+from orbit_lite.actors.workflows.messages import start_arguments
 from orbit_lite.testing import MemoryNode, virtual_time
 
 

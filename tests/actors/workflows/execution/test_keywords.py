@@ -8,8 +8,8 @@ from functools import partial, wraps
 import pytest
 
 from orbit_lite import BlockingClient, InvocationFailed, OrbitClient, OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._values.arguments import parse_arguments
+from orbit_lite.actors.runs.reading import saved_run
+from orbit_lite.actors.values.arguments import parse_arguments
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = pytest.mark.real_loop

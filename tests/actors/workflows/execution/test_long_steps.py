@@ -7,10 +7,10 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.threads import Lane
-from orbit_lite._actors.threads.places import Places
-from orbit_lite._admin.data.runs import Runs
 from orbit_lite.actors import ActorConfig
+from orbit_lite.actors.threads import Lane
+from orbit_lite.actors.threads.places import Places
+from orbit_lite.node.admin.data.runs import Runs
 from orbit_lite.testing import MemoryNode
 from tests.actors.test_threads import skip
 

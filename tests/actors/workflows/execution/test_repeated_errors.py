@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, workflow
-from orbit_lite._actors.workflows.execution import attempt
+from orbit_lite.actors.workflows.execution import attempt
 from orbit_lite.rpc import Unavailable
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 

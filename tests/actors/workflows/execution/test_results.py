@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.step_results import read_step_result, write_step_result
-from orbit_lite._values.forms import form_of
+from orbit_lite.actors.step_results import read_step_result, write_step_result
+from orbit_lite.actors.values.forms import form_of
 from orbit_lite.testing import virtual_time
 
 WINTER = datetime(2027, 1, 28, 9, tzinfo=ZoneInfo("Europe/Berlin"))

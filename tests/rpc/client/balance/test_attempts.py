@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import ConnectionLost, LoadShed, OrbitError, Status
 from orbit_lite.rpc import NotFound, RetryBudget, RetryConfig, RetryPolicy, TransportConfig, Unavailable
 from orbit_lite.rpc.client.balance.attempts import Hedges

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.backoff import Backoff
+from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, Status
 from orbit_lite.rpc.client.balance.rules import Balancing, Criterion, Hedging, MethodRules, Outliers, Weighting
 from orbit_lite.rpc.client.balance.service_config import read_service_config

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite._demo.cluster import NodeProcess
+from orbit_lite.cli.demo.cluster import NodeProcess
 from tests.actors.workflows.control.deploys import shop_v1, shop_v2
 
 PATIENCE = 150

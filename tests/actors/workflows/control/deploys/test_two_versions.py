@@ -9,8 +9,8 @@ from fractions import Fraction
 import pytest
 
 from orbit_lite import InvocationFailed, actor, in_subprocess, step_key, workflow
-from orbit_lite._actors.workflows.replay.identity import twins
-from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite.actors.workflows.replay.identity import twins
+from orbit_lite.actors.workflows.replay.requests import Request
 from orbit_lite.testing import MemoryNode, simulate, virtual_time
 from tests.actors.workers.functions import key_after_crash
 

@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import actor, workflow
-from orbit_lite._actors.runs.rows import StepRow
-from orbit_lite._actors.workflows.replay.identity.earlier import values_digest
+from orbit_lite.actors.runs.rows import StepRow
+from orbit_lite.actors.workflows.replay.identity.earlier import values_digest
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests.actors.test_changed_classes import findings_of
 from tests.actors.workflows.conftest import Node, findings_for

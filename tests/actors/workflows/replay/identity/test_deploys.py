@@ -9,7 +9,7 @@ from dataclasses import dataclass, make_dataclass
 import pytest
 
 from orbit_lite import actor, step_key, workflow
-from orbit_lite._actors.runs.rows import StepRow
+from orbit_lite.actors.runs.rows import StepRow
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from orbit_lite._actors.runs.problems import RESUME_ADVICE
-from orbit_lite._actors.workflows.replay import failures
+from orbit_lite.actors.runs.problems import RESUME_ADVICE
+from orbit_lite.actors.workflows.replay import failures
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
 

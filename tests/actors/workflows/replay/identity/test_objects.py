@@ -17,9 +17,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.workflows.replay.identity.arguments import may_have_objects, plain_text
-from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
-from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
+from orbit_lite.actors.workflows.replay.identity.arguments import may_have_objects, plain_text
+from orbit_lite.actors.workflows.replay.identity.copies import deep_copy
+from orbit_lite.actors.workflows.replay.identity.data import data_digests, function_digest
 from orbit_lite.testing import virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]

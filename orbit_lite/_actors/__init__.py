@@ -1,1 +1,0 @@
-"""The actor system. Actor classes and references are defined here, and each feature has a folder of its own."""

@@ -1,0 +1,1 @@
+"""What every other package may use: tasks and threads, the operating system, and small tools. None of it is public."""

@@ -1,0 +1,54 @@
+"""The switch for all fast paths.
+
+A fast path handles the common case, and falls back to a plain path that handles every case. `python -X orbit-plain`
+turns all fast paths off. Use it to find out whether one of them causes a problem. `nox -t plain` runs the tests so.
+
+A row stays in this table only if its own benchmark costs at least 5 % more without it.
+
+| fast path | plain path |
+|---|---|
+| `http2.whole` reads a run of requests or responses, each of two or three frames, in one step | `http2.reading`, frame by frame |
+| `http2.fields` caches header blocks for each state of the HPACK table, and the shapes of valid requests | HPACK and all checks for each block |
+| `http2.connection` makes no object for a stream that carries only a whole request and its response | an `http2.streams.Stream` for each |
+| `http2.reading` joins small DATA frames in one event | an event for each |
+| `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |
+| `grpcio._rpc` makes a unary call by such an exchange, without a task | a task with a `ClientCall` |
+| `_base.runtime.baton` lets a thread send a stream's message while the event loop sleeps | the thread wakes the loop, and waits for it |
+| `rpc.link.connection`, `rpc.client.web.connection`, `rpc.link.stream`, `rpc.client.calls.stream` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |
+| `rpc.server.call` lets a handler in a thread take a few requests that have arrived, without the loop | the thread asks the loop for each |
+| `_base.runtime.wakeup` resumes a task as soon as its message is read | an `asyncio.Future` resumes it in the loop's next iteration |
+| `_base.runtime.eager` starts a handler's task at once | starts it in the loop's next iteration |
+| `_base.runtime.finalizers` makes a handler's task and a commit's future without finalizers on PyPy | their constructors |
+| `rpc.server.web.asgi` remembers the parsed headers of recent HTTP requests | parses them for each request |
+| `actors.calls.at_once` runs a method without `await` in one step; `actors.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
+| `actors.state` learns from `actors.values.snapshot` that a large state has not changed, and from `actors.values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
+| `node.services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
+| `actors.wire.calls` parses our own encoding by position | the parser of protobuf |
+| `converters.stream` reads and writes only the needed fields of the messages on Orbit-RS's stream | `MessageConverter` |
+| `actors.workflows.activation.host` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
+| `actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
+| `codec.rows` reads and writes a long list of flat messages in one loop | a call for each message |
+| `codec.decoder` reads a short message from a copy of its bytes | reads it in place |
+| `codec._json.writer` prints a message as JSON text without building its dicts | `json` writes those dicts |
+| `_base.json_text` writes JSON text of Python's exact types, where `json` has no encoder in C | `json` |
+| `etcd.methods` reads only the revision of a put's response | the codec |
+| `cli.node.quick` checks a node's health on a plain socket, without importing the client | the whole client |
+
+With nest_asyncio, and on an unknown event loop, the fast paths that run user code at once are off: see `_base.runtime.nesting`.
+
+The codec's other compiled functions have no plain path. Tests compare them with google.protobuf.
+
+Two shortcuts depend only on `IS_KNOWN_PYTHON`: `actors.turns.tracking` stops watching a value that nobody holds, and
+`actors.indexes.fingerprint` spares an index the check after a start with the same upgrades.
+"""  # noqa: E501  # a table
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+FAST: Final[bool] = "orbit-plain" not in sys._xoptions
+
+_NEWEST = {"cpython": (3, 15), "pypy": (3, 11)}
+#: Whether the tests have run on this interpreter. On any other, fast paths that rely on its insides are off.
+IS_KNOWN_PYTHON: Final[bool] = sys.version_info[:2] <= _NEWEST.get(sys.implementation.name, ())

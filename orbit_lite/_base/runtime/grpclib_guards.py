@@ -1,0 +1,94 @@
+"""Makes grpclib's `Server` honour the `__guard__` of a service. It would otherwise serve everybody.
+
+A service may derive from anybody's class or from none, so only the server can see every guard. grpclib offers no hook
+for that, so its constructor is wrapped. That happens when the program imports it, since the import takes long.
+Services without a guard are passed on unchanged.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Iterable
+from functools import wraps
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from _typeshed.importlib import MetaPathFinderProtocol
+
+_SERVER = "grpclib.server"
+
+
+def install() -> None:
+    """Wrap the constructor of grpclib's server now if it is loaded, and otherwise when it loads."""
+    sys.meta_path.insert(0, _Finder())
+    if sys.modules.get(_SERVER) is not None:
+        _wrap_constructor(importlib.import_module(_SERVER))  # waits if another thread is still importing it
+
+
+class _Finder:
+    """Lets the other finders find grpclib's server, and adds a step to its loader."""
+
+    _is_asking = False  # Python holds its import lock while it asks a finder
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if name != _SERVER or self._is_asking:  # another finder may ask this one in turn
+            return None
+        self._is_asking = True
+        try:
+            for finder in self._next_finders():
+                spec = finder.find_spec(name, path, target) if hasattr(finder, "find_spec") else None
+                if spec is not None:
+                    spec.loader = _Loader(spec.loader)  # type: ignore[assignment]
+                    return spec
+        finally:
+            self._is_asking = False
+        return None
+
+    def _next_finders(self) -> list[MetaPathFinderProtocol]:
+        """Return the finders after this one, or all if the host has put this one behind a finder of its own."""
+        finders = list(sys.meta_path)
+        return finders[finders.index(self) + 1 :] if self in finders else finders
+
+
+class _Loader:
+    """Stands in for the loader of grpclib's server, until that module runs."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: Any) -> None:
+        module.__loader__ = module.__spec__.loader = self._loader
+        self._loader.exec_module(module)
+        _wrap_constructor(module)
+
+
+def _wrap_constructor(module: ModuleType) -> None:
+    """Wrap the constructor of grpclib's own class. The program may have put a subclass or a mock in its place."""
+    for cls in getattr(getattr(module, "Server", None), "__mro__", ()):
+        if (cls.__module__, cls.__name__) == (_SERVER, "Server"):
+            _honour_guards(cls)
+
+
+def _honour_guards(server_class: Any) -> None:
+    construct = server_class.__init__
+    if hasattr(construct, "_honours_guards"):
+        return
+
+    @wraps(construct)
+    def construct_with_guards(self: object, handlers: Iterable[object], *arguments: Any, **options: Any) -> None:
+        construct(self, [_guarded(service) for service in handlers], *arguments, **options)
+
+    vars(construct_with_guards)["_honours_guards"] = True
+    server_class.__init__ = construct_with_guards
+
+
+def _guarded(service: object) -> object:
+    if getattr(service, "__guard__", None) is None:
+        return service
+    return importlib.import_module("orbit_lite.rpc.server.grpclib.handlers").GuardedService(service)

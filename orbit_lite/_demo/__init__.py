@@ -1,1 +1,0 @@
-"""What `orbit-lite demo` runs on: a cluster of node processes, and transfers from a CSV file."""

@@ -1,5 +1,0 @@
-"""Two-phase commit with participants outside the cluster's log: databases, other clusters and Orbit-RS.
-
-A transaction inside the cluster commits as one entry of the log, which outside participants cannot share. So they need
-two-phase commit. Its decisions are entries of the log, so a dead coordinator blocks nobody.
-"""

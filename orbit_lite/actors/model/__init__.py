@@ -1,0 +1,1 @@
+"""The plain values that only actors, their stores and their directories need."""

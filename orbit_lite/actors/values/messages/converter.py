@@ -1,0 +1,37 @@
+"""The converter of a message class."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from orbit_lite.actors.values.base import Converter, Run, misfit
+from orbit_lite.actors.values.changes.upgrades import owners_of, upgrading
+from orbit_lite.actors.values.messages.protobuf_json import dump_message, load_message
+from orbit_lite.actors.values.messages.saved_forms import BuildDataclass, SavedForms
+from orbit_lite.actors.values.messages.upgrades import fields_for_upgrades
+
+
+def of_message(cls: type, build_dataclass: BuildDataclass, *, is_adapting: bool) -> Converter:
+    """Return the converter of a protobuf message.
+
+    Args:
+        build_dataclass: Builds the reader of the form that release 0.9.0 has saved.
+        is_adapting: Whether loading applies the class's upgrade functions.
+    """
+    saved = SavedForms(cls, build_dataclass)
+    owners = owners_of(cls)
+    load_upgraded = upgrading(cls, saved.load)
+
+    def dump(value: Any, run: Run) -> Any:
+        if not isinstance(value, cls):
+            raise misfit(cls, value)
+        return dump_message(value, run)
+
+    def load(value: Any, run: Run) -> Any:
+        if not run.is_earlier:
+            return load_message(cls, value, run)
+        if is_adapting and owners and value is not run.upgraded:
+            return load_upgraded(fields_for_upgrades(cls, value), run)
+        return saved.load(value, run)
+
+    return Converter(dump, load, cls)

@@ -1,0 +1,71 @@
+"""What a message's class says about saved JSON: the names of its fields, their defaults, and which JSON fits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any
+
+from orbit_lite.actors.values.messages.protobuf import ProtobufCodec
+from orbit_lite.codec._json.messages import known_class
+from orbit_lite.codec._json.tables import WELL_KNOWN, origin_of
+from orbit_lite.codec.plan import FieldPlan, Label, json_name, plan_of
+
+_CODEC = ProtobufCodec()
+_WELL_KNOWN = frozenset(WELL_KNOWN.values())
+#: What release 0.9.0 saved for a time that was not set.
+_UNSET_TIMES = {"timestamp": "1970-01-01T00:00:00+00:00", "duration": "0s"}
+
+
+def load_exactly(cls: type, value: Any) -> Any:
+    """Return the message for JSON that has no unknown field and no literal part. Raises JsonError for other JSON."""
+    return _CODEC.from_json(cls, value)
+
+
+def is_well_known(cls: Any) -> bool:
+    """Return whether a message class has a special form in JSON, as Struct and Any do."""
+    return origin_of(cls) in _WELL_KNOWN
+
+
+@lru_cache(1024)
+def fields_by_name(cls: Any) -> dict[str, FieldPlan]:
+    """Return a message's fields by each name that saved JSON may give them."""
+    fields = plan_of(cls).fields
+    names: dict[str, FieldPlan] = {}
+    for field in fields:
+        plain = field.name.removesuffix("_")
+        names |= dict.fromkeys((field.name, plain, json_name(plain)), field)
+    return names | {field.proto_name: field for field in fields} | {field.json_name: field for field in fields}
+
+
+def map_items(field: FieldPlan, value: Any, convert: Callable[[Any], Any]) -> Any:
+    """Convert each item in the JSON of a repeated field or a map, or else the field's only value."""
+    if field.label is Label.REPEATED:
+        return [convert(item) for item in value] if isinstance(value, list) else value
+    if field.label is Label.MAP:
+        return {key: convert(item) for key, item in value.items()} if isinstance(value, dict) else value
+    return convert(value)
+
+
+def class_in_any(value: dict[str, Any]) -> Any:
+    """Return the class whose fields stand beside `@type` in an Any's JSON; None for an unknown or well-known class."""
+    try:
+        cls = known_class(str(value.get("@type")).rpartition("/")[2])
+    except KeyError:
+        return None
+    return None if is_well_known(cls) else cls
+
+
+def is_saved_default(field: FieldPlan, item: Any) -> bool:
+    """Return whether JSON is what release 0.9.0 saved for this field if the field was not set."""
+    if item is None or field.label in (Label.REPEATED, Label.MAP):
+        return not item
+    if field.kind in _UNSET_TIMES:
+        return bool(item == _UNSET_TIMES[field.kind])
+    if field.kind != "message":
+        return field.kind != "wrapper" and (not item or item == field.default)
+    if not isinstance(item, dict) or not item:  # only protobuf's JSON leaves out all fields
+        return False
+    cls: Any = field.cls
+    parts = {part.name: part for part in plan_of(cls).fields}
+    return all(is_saved_default(parts[name], inner) if name in parts else not inner for name, inner in item.items())

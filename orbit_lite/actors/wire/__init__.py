@@ -1,0 +1,1 @@
+"""Converts the calls and records of actors to their protobuf messages, and back."""

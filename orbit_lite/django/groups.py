@@ -1,0 +1,40 @@
+"""Finds a project's groups of jobs. This needs neither Django's tasks nor a backend."""
+
+from __future__ import annotations
+
+import sys
+
+import django
+from django.apps import apps
+from django.utils.module_loading import autodiscover_modules
+
+from orbit_lite._base.runtime.program import variables_of
+from orbit_lite.actors import ActorRegistry
+from orbit_lite.node.jobs.group import Jobs
+
+
+def declared_groups() -> dict[str, Jobs]:
+    """Import each Django application's `tasks` module, and return the `Jobs` objects in it that have any jobs.
+
+    The keys have the form "module:variable", which the command-line option `--actors` also accepts.
+    """
+    autodiscover_modules("tasks")
+    groups = {}
+    for application in apps.get_app_configs():
+        module = f"{application.name}.tasks"
+        for name, value in variables_of(sys.modules.get(module)).items():
+            if issubclass(type(value), Jobs) and value._definitions:  # `isinstance` would evaluate lazy objects
+                groups[f"{module}:{name}"] = value
+    return groups
+
+
+def setup_jobs(registry: ActorRegistry) -> None:
+    """Register the Django project's background jobs on a node.
+
+    The jobs are those of the `Jobs` objects in each installed application's `tasks.py`. Pass this function to a node in
+    place of an actor class, and the node calls it with its registry.
+    """
+    if not apps.ready:
+        django.setup()
+    for group in declared_groups().values():
+        registry.register(group)

@@ -1,0 +1,1 @@
+"""Actor calls between processes: the service `orbit.lite.Actors`, and its callers."""

@@ -1,0 +1,1 @@
+"""Nodes and clusters in memory, for users' tests. `orbit_lite.testing` exports their names."""

@@ -1,0 +1,1 @@
+"""The simulations of actors, directories and leases, on the kernel of `orbit_lite.testing.simulation`."""

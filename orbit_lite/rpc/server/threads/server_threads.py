@@ -1,0 +1,167 @@
+"""How a server's calls wait for threads: until a thread is free, and until a cancelled handler's thread has returned.
+
+This module loads no code for threads until a call needs a thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextvars import Context
+from time import monotonic
+from typing import TYPE_CHECKING, Any, cast
+
+from orbit_lite._base.background import create_task
+from orbit_lite._base.runtime.internals import allow_pending, running_loop
+from orbit_lite.errors import Executed, LoadShed, Status
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.log_limit import LogLimit
+from orbit_lite.rpc.method import is_health
+from orbit_lite.rpc.rpc_config import ServerConfig
+from orbit_lite.rpc.server.call import ServerCall
+from orbit_lite.rpc.server.queueing import QueueWatch
+from orbit_lite.rpc.server.routes import Route
+from orbit_lite.rpc.server.threads.def_handlers import has_in_thread
+from orbit_lite.rpc.wire.errors import CODE_METADATA
+from orbit_lite.rpc.wire.overload import is_critical, shed_reply
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc.server.threads.job import Job
+    from orbit_lite.rpc.server.threads.pool import ThreadPool
+
+log = logging.getLogger("orbit_lite.rpc")
+
+#: Most seconds for which the task of `_watch_loop` outlives the last job. A task for each job would cost more.
+_WATCH_LINGER = 1.0
+
+
+class ServerThreads:
+    """The thread pools of a server. Each is made at its first use, and has at most `max_threads` threads.
+
+    Args:
+        queue: counts the calls that are shed.
+    """
+
+    def __init__(self, config: ServerConfig, routes: Mapping[str, Route], queue: QueueWatch) -> None:
+        self._config = config
+        self._routes = routes
+        self._queue = queue
+        self._pools: dict[str, ThreadPool] = {}
+        self._watch: asyncio.Task[None] | None = None
+        self._warnings = LogLimit()
+
+    @property
+    def busy(self) -> int:
+        """Number of threads that run a job."""
+        return sum(pool.busy for pool in self._pools.values())
+
+    @property
+    def waiting(self) -> int:
+        """Number of jobs that wait for a thread."""
+        return sum(pool.waiting for pool in self._pools.values())
+
+    def jobs(self) -> list[Job]:
+        """Return the jobs that run, and those that wait for a thread."""
+        return [job for pool in self._pools.values() for job in pool.jobs()]
+
+    def pool(self, path: str) -> ThreadPool:
+        """Return the pool of a method."""
+        name = path if is_health(path) else "handlers"  # a health check waits for no other method
+        if name not in self._pools:
+            from orbit_lite.rpc.server.threads.pool import ThreadPool  # noqa: PLC0415  # `in_thread` has loaded it
+
+            self._pools[name] = ThreadPool(self._config.max_threads)
+        return self._pools[name]
+
+    # ---------------------------------------------------------------- one job of a running call
+
+    def submit(self, job: Job, call: ServerCall[Any, Any]) -> None:
+        """Run a job as soon as a thread is free, or shed it after `max_thread_wait`."""
+        job.call = call
+        limit = self._config.max_thread_wait
+        has_thread = self.pool(call.method.path).submit(job)
+        if job.loop is not call.stream.loop:  # a thread runs a loop of its own
+            return
+        is_in_guard = not call._may_have_run
+        # A later job may finish the first job's work, or clean up.
+        if limit is not None and call._use_threads().claim_first(is_in_guard=is_in_guard) and not has_thread:
+            job.timer = job.loop.call_later(limit, self._shed, job, call, limit)
+        if self._watch is None or self._watch.done() or self._watch.get_loop() is not job.loop:
+            self._watch_loop()
+
+    def _shed(self, job: Job, call: ServerCall[Any, Any], waited: float) -> None:
+        path = call.method.path
+        if call.is_over or is_critical(cast(HeaderBlock, call.stream.head).fields) or not self.pool(path).withdraw(job):
+            return
+        reply = shed_reply(waited)
+        if not call._may_have_run or has_in_thread(self._routes[path].func):
+            told = [pair for pair in reply.metadata if pair[0] != CODE_METADATA]
+            job.fail(call.context.refuse(LoadShed(reply.message, metadata=told)))
+        else:  # an asynchronous handler has begun, so a retry could repeat its work
+            job.fail(LoadShed(reply.message, executed=Executed.MAYBE))
+        self._queue.shed += 1
+        self._warn(f"shedding calls that wait longer than max_thread_wait, {waited:g} s")
+
+    async def outlast(self, job: Job, call: ServerCall[Any, Any]) -> None:
+        """Withdraw a job that was left, or else wait for its thread, whose resources the interceptors free next."""
+        if self.pool(call.method.path).withdraw(job):
+            # A client mostly cancels at its deadline, just before the server would.
+            if call.deadline is not None and (call._is_abandoned or call.status is Status.DEADLINE_EXCEEDED):
+                self._warn("waiting calls expire or leave; set max_thread_wait well below the callers' timeout")
+        elif not call.has_ended and running_loop() is job.loop is call.stream.loop:  # else nothing would give it up
+            if call.is_over:
+                call.expires = None  # a second cancellation could only hit the clean-up of the interceptors
+                call.stream.release()  # the client counts this stream as closed, and may open another
+            await job.wait_for_thread()
+
+    def _warn(self, text: str) -> None:
+        now = monotonic()
+        if self._warnings.allows(now):
+            log.warning("overloaded: all %d threads (max_threads) are busy: %s", self.busy, text)
+
+    # ---------------------------------------------------------------- stopping
+
+    def endings(self) -> dict[asyncio.Future[None], str]:
+        """Return `ThreadPool.endings` for all pools."""
+        return {ending: name for pool in self._pools.values() for ending, name in pool.endings().items()}
+
+    def close(self) -> None:
+        """Let each thread end as soon as it has no work."""
+        for pool in self._pools.values():
+            pool.close()
+
+    async def give_up(self) -> bool:
+        """Let the handlers end without the threads that still run, and return whether there are such threads."""
+        endings = self.endings()
+        _give_up(endings)
+        watch = self._watch
+        if watch is not None and watch.get_loop() is running_loop() and watch.cancel():
+            await asyncio.wait([watch])
+        return bool(endings)
+
+    def _watch_loop(self) -> None:
+        """Give the threads up if the event loop ends although nobody has stopped the server, as when it is mounted.
+
+        `asyncio.run` then cancels all tasks, and waits for them. A handler's task cannot tell that from a timeout, and
+        would wait for a stuck thread for ever. So a task that no timeout cancels notices it.
+        """
+
+        async def stay_while_busy() -> None:
+            await asyncio.sleep(_WATCH_LINGER)
+            while self.busy:  # noqa: ASYNC110
+                await asyncio.sleep(_WATCH_LINGER)
+
+        def ended(watch: asyncio.Task[None]) -> None:
+            if watch.cancelled() and (endings := self.endings()):
+                watch.get_loop().call_later(self._config.cancel_grace, _give_up, endings)
+
+        self._watch = create_task(stay_while_busy(), name="in_thread", context=Context())
+        self._watch.add_done_callback(ended, context=Context())
+        allow_pending(self._watch)
+
+
+def _give_up(endings: Mapping[asyncio.Future[None], str]) -> None:
+    for ending, name in endings.items():
+        if ending.cancel():
+            log.warning("%s still runs in its thread; the server stops without it", name)
