@@ -60,33 +60,39 @@ GATE = f"(gate or not (slow or {OWN}))"
 ON_NEWEST = f"((quick or (pypy and not same_everywhere)) and {SHORT})"
 
 #: Tests of the network layer, besides its laws. On its wheel, tests/network_layer.py skips those that ask for more.
-NETWORK = paths("""codec converters etcd grpcio http2 json_text model raft rpc services storage
-    testing/check testing/test_strategies.py""")
+NETWORK = paths("""_base/test_deep_json.py _base/test_json_text.py codec converters etcd grpcio http2 model raft rpc
+    services/connection services/raft services/test_*.py services/transactions storage testing/check
+    testing/test_strategies.py""")
 NETWORK_LAWS = "tests/laws --ignore=tests/laws/values"
 #: Tests that pass through fast paths.
-FAST_PATHS = paths("""actors/test_*.py actors/calls actors/scheduled actors/stalls actors/transactions actors/turns
-    actors/workflows/test_steps.py admin/status/test_activity.py admin/status/test_service.py
-    client converters etcd grpcio http2 json_text rpc runtime services values""")
+FAST_PATHS = paths("""_base/runtime _base/test_deep_json.py _base/test_json_text.py actors/calls actors/scheduled
+    actors/stalls actors/test_*.py actors/transactions actors/turns actors/values actors/wire
+    actors/workflows/test_steps.py converters etcd grpcio http2 node/admin/status/test_activity.py
+    node/admin/status/test_service.py node/client node/services rpc services/connection services/raft services/test_*.py
+    services/transactions""")
 #: Tests that run clients or nodes on a real loop.
-REAL_LOOPS = paths("""admin backup client node rpc/client rpc/link rpc/server rpc/test_prompt_streams.py rpc/web
-    runtime services two_phase/test_cluster.py""")
+REAL_LOOPS = paths("""_base/runtime node/admin node/backup node/client node/cluster node/services node/settings
+    node/shards node/test_*.py rpc/client rpc/link rpc/server rpc/test_prompt_streams.py rpc/web services/connection
+    services/raft services/test_*.py services/transactions transactions/test_cluster.py""")
 #: Tests that mix the tasks of users with ours.
 MIXED_TASKS = paths("""actors/calls actors/subscriptions actors/transactions actors/workflows/test_steps.py
-    node/test_node.py node/test_tasks.py rpc/client/test_call.py rpc/server/test_serving.py
-    rpc/server/test_threads.py rpc/web services/actors services/transactions""")
+    node/services/actors node/services/transactions node/test_node.py node/test_tasks.py rpc/client/test_call.py
+    rpc/server/test_serving.py rpc/server/test_threads.py rpc/web services/connection services/transactions""")
 #: Tests that may differ between versions of CPython, besides those marked `pypy`.
-BY_VERSION = paths("""actors/workflows admin/stalls architecture/test_*_internals.py architecture/test_import_cost.py
-    background client config converters errors generator model node/settings node/shards node/test_process.py
-    node/test_tasks.py release/test_libraries.py security/test_authority.py services/actors telemetry
+BY_VERSION = paths("""_base/background actors/values/messages actors/wire actors/workflows
+    architecture/test_*_internals.py architecture/test_import_cost.py cli/generator cli/runner/test_logs.py
+    cli/test_codes.py converters model node/admin/stalls node/admin/status/test_recorder.py
+    node/admin/status/test_seconds.py node/client node/services/actors node/settings node/shards node/test_process.py
+    node/test_tasks.py release/test_libraries.py security/test_authority.py services/connection telemetry test_*.py
     testing/test_clock.py testing/test_plugin.py testing/test_threads.py""")
 #: Tests that the gate repeats on PyPy. `network_pypy` has the rest of their packages.
-FIRST_ON_PYPY = paths("""converters/test_actors.py converters/test_stream.py raft/core raft/test_consensus.py
+FIRST_ON_PYPY = paths("""actors/wire/test_calls.py converters/test_stream.py raft/core raft/test_consensus.py
     rpc/client/test_pool.py rpc/server/test_serving.py""")
-WORKFLOWS_AND_CLOCKS = paths("actors/workflows actors/scheduled actors/queues jobs")
+WORKFLOWS_AND_CLOCKS = paths("actors/queues actors/scheduled actors/workflows node/jobs")
 WITH_PEERS = paths("interop grpcio services/test_health_client.py services/test_reflection.py")
 #: Tests whose outcome depends on the version of etcd or PostgreSQL.
-BY_SERVER = paths("""directory/etcd directory/postgres etcd node/cluster/test_database.py node/cluster/test_etcd.py
-    store/postgres""")
+BY_SERVER = paths("""actors/store/postgres directory/etcd directory/postgres etcd node/cluster/test_database.py
+    node/cluster/test_etcd.py""")
 #: The servers of the session `servers`: a Go module, and a package of conda-forge.
 ETCD_MODULE = "go.etcd.io/etcd/server/v3"
 ETCD_VERSION = "v3.7.5"
@@ -121,7 +127,7 @@ SUITES = {
     ),
     "loops": Suite(
         f"{BARE} loops",
-        ["tests/client/test_other_loops.py", "tests/laws/calls -k 'qasync or rloop or trio_asyncio or uvloop'"],
+        ["tests/node/client/test_other_loops.py", "tests/laws/calls -k 'qasync or rloop or trio_asyncio or uvloop'"],
         "pytest",
     ),
     "explore": Suite(FULL, [f"-m '{SHORT}'"], env=FRESH_SEED),
@@ -195,13 +201,14 @@ def cpython(session: nox.Session, name: str) -> None:
         selections = [
             f"--files-with=quick,pypy -m '{ON_NEWEST}'",
             f"-m '{SHORT} and not {ON_NEWEST}' {BY_VERSION}",
-            f"-m 'not ({ON_NEWEST} or {OWN})' tests/admin/page tests/store/postgres",  # they use the subclasses
+            # they use the subclasses
+            f"-m 'not ({ON_NEWEST} or {OWN})' tests/node/admin/page tests/actors/store/postgres",
             f"--eager-tasks -m '{SHORT} and not hypothesis' {MIXED_TASKS}",
         ]
     else:
         command = "pytest"
         with_django6 = "tests/django -m 'django6 and not (server or upgrade)' -k 'not checks_inside_the_project'"
-        selections = [f"-m '{SHORT}' tests/values tests/actors/workflows/replay"]
+        selections = [f"-m '{SHORT}' tests/actors/values tests/actors/workflows/replay"]
     run_tests(session, *selections, command=command, is_whole=False)
     if not names_tests(session):
         session.install("django>=6,<7", env=UNLOCKED)  # the locked Django must also run on Python 3.11
@@ -372,9 +379,9 @@ def frozen(session: nox.Session) -> None:
     session.install(*requirements(f"{BARE} pyinstaller"))
     with tempfile.TemporaryDirectory() as folder:
         with session.chdir(folder):
-            session.run("pyinstaller", "--onefile", "--log-level=WARN", ROOT / "tests/runtime/host_parts.py")
+            session.run("pyinstaller", "--onefile", "--log-level=WARN", ROOT / "tests/_base/runtime/host_parts.py")
         session.env["ORBIT_FROZEN"] = str(Path(folder, "dist/host_parts"))
-        session.run("pytest", "tests/runtime/test_host.py", "-k", "pyinstaller")
+        session.run("pytest", "tests/_base/runtime/test_host.py", "-k", "pyinstaller")
 
 
 @nox.session
@@ -392,7 +399,7 @@ def lowest_protoc(session: nox.Session) -> None:
     session.install(*(text.replace(">=", "==", 1) for text in EXTRAS["generate"]), env=UNLOCKED)
     run_tests(session, paths("cli/develop/test_generate.py"), command="pytest -m 'not slow'", is_whole=False)
     session.install("protobuf")  # the locked version, which these tests need as their oracle
-    compared = paths("generator/test_library.py generator/test_messages.py generator/test_well_known.py")
+    compared = paths("cli/generator/test_library.py cli/generator/test_messages.py cli/generator/test_well_known.py")
     run_tests(session, compared, command="pytest -m 'not slow'", is_whole=False)
 
 

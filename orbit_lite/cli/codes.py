@@ -1,7 +1,7 @@
 """What each ORB code means: the cause, how to check it, and how to fix it.
 
 This is the one source of `orbit-lite explain`, of docs/reference/errors.md and of runbooks for alerts. A new class of
-error with a code of its own needs an entry here; `tests/telemetry/test_codes.py` compares them. Commands are in
+error with a code of its own needs an entry here; `tests/cli/test_codes.py` compares them. Commands are in
 backticks, and a test parses them. Links are relative to docs/.
 """
 

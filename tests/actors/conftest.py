@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -159,8 +160,12 @@ async def host() -> AsyncIterator[Callable[..., ActorSystem]]:
         await system.close()
 
 
+#: The tests in these folders use real files, threads, databases and sockets.
+_ON_REAL_LOOPS = {Path(__file__).with_name(name) for name in ("store", "values")}
+
+
 def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Time limits pass at once, and in the right order however busy the machine is."""
-    if item.get_closest_marker("real_loop"):
+    if item.get_closest_marker("real_loop") or not _ON_REAL_LOOPS.isdisjoint(item.path.parents):
         return {"real loop": asyncio.new_event_loop}
     return {"virtual time": VirtualTimeLoop}

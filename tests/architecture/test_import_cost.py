@@ -1,6 +1,6 @@
 """A program loads only the parts that it uses. `scripts/bench first-reply` measures what that saves.
 
-Each part loads whole: see tests/runtime/test_started_parts.py.
+Each part loads whole: see tests/_base/runtime/test_started_parts.py.
 """
 
 import subprocess

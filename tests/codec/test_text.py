@@ -1,4 +1,4 @@
-"""The language of the text format, its errors and its limits. tests/generator/test_formats.py has the oracle."""
+"""The language of the text format, its errors and its limits. tests/cli/generator/test_formats.py has the oracle."""
 
 import io
 import math

@@ -56,7 +56,7 @@ def test_every_strategy_of_the_module_draws() -> None:
 
 
 #: Orbit-RS's InvocationRequestProto has no place for these fields, and drawn messages must survive that wire.
-#: tests/converters/test_participation.py varies them on the wire that has them.
+#: tests/actors/wire/test_participation.py varies them on the wire that has them.
 NOT_DRAWN = {(InvocationRequest, name) for name in ("transaction", "call_id", "attempt")}
 
 

@@ -1,7 +1,7 @@
 """Saves actors: the journal that batches their changes, the rules of a commit, and the SQLite and PostgreSQL stores.
 
 A node keeps the records of its actors in memory, in the Raft log (`machine`, `sqlite`) or in PostgreSQL (`postgres`).
-All three stores share the `journal` and the `rules`, and tests/store/test_contract.py says what each of them must do.
+All three stores share the `journal` and the `rules`. tests/actors/store/test_contract.py says what each must do.
 
 - With Raft, every member applies every entry. A reply waits for the log, not for the file of all records. A thread
   writes that file later, many changes at a time, and a restart applies the entries that the file lacks.

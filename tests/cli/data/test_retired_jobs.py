@@ -15,7 +15,7 @@ from orbit_lite.node.admin.data import merging
 from orbit_lite.node.admin.data.new_names import NewNames
 from orbit_lite.node.admin.data.renaming import Rename
 from tests.cli.data.test_workflows import asker, until
-from tests.jobs.test_retiring import DAY, digest, left_of, legacy, send, shop
+from tests.node.jobs.test_retiring import DAY, digest, left_of, legacy, send, shop
 
 ON_BOTH_STORES = pytest.mark.parametrize(
     "deploy", ["raft", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True

@@ -1,4 +1,7 @@
-"""The directory on etcd in virtual time. tests/testing/simulation/test_directory.py mixes these faults at random."""
+"""The directory on etcd in virtual time.
+
+tests/node/testing/simulation/test_directory.py mixes these faults at random.
+"""
 
 from __future__ import annotations
 

@@ -19,9 +19,9 @@ from orbit_lite.model.shards import shard_id
 from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.node.cluster.database import _CREATE
 from tests import needs
+from tests.actors.store.postgres.faults import Link
+from tests.actors.store.postgres.test_neighbours import role_for
 from tests.node.cluster.test_etcd import ready, until
-from tests.store.postgres.faults import Link
-from tests.store.postgres.test_neighbours import role_for
 
 pytestmark = pytest.mark.slow
 

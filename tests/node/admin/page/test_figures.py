@@ -1,0 +1,161 @@
+"""The figures of the admin page are true, also for workflows, for few calls, and while nodes fail."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+
+import pytest
+
+from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
+from orbit_lite.cli.demo.bank import Account
+from orbit_lite.cli.demo.cluster import NodeProcess
+from orbit_lite.model import AddressableReference
+from tests import needs
+from tests.browser import CHROMIUM, Browser
+from tests.node.admin.page.visitor import Visitor
+from tests.raft.processes.test_partitioned_nodes import why_not
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
+
+#: Longer than the first call of an awaited workflow waits.
+SECONDS = 2.0
+
+
+async def weigh() -> None:
+    await asyncio.sleep(SECONDS)
+    raise ValueError
+
+
+@actor("Parcel")
+class Parcel:
+    context: ActorContext
+
+    @workflow
+    async def send(self) -> None:
+        await self.context.step("weigh", weigh)
+
+    @workflow
+    async def store(self) -> None:
+        await self.context.sleep("30d")
+
+    @workflow
+    async def trace(self) -> None:
+        await self.context.step("track", self.context.actor(Parcel, "depot", idempotency_key="first").track, True)
+
+    async def track(self, is_lost: bool) -> None:
+        if is_lost:
+            raise InvocationFailed.because("lost")
+
+
+@pytest.fixture
+def visitor():
+    with Browser() as browser:
+        yield Visitor(browser)
+        assert [problem for problem in browser.problems if "Failed to load resource" not in problem] == []
+
+
+async def test_an_awaited_workflow_has_one_row_with_its_failures_and_its_whole_duration(visitor):
+    async with OrbitNode(port=0, http_port=0, actors=[Parcel]) as node, OrbitClient(node.url) as client:
+        await visitor.open(node.http_url)
+        calls = [client.actor(Parcel, number).send() for number in range(4)]
+        calls.append(client.invoke(AddressableReference.of("Parcel", 4), "send", []))  # as `orbit-lite invoke` does
+        for outcome in await asyncio.gather(*calls, return_exceptions=True):
+            assert isinstance(outcome, InvocationFailed)
+        await client.launch(client.actor(Parcel, 0).store)
+        await visitor.sees("#methods", "Parcel.store")
+        rows = await visitor.methods()
+    assert list(rows) == ["Parcel.send", "Parcel.store"]
+    note, calls, failed, median, _ = rows["Parcel.send"]
+    assert (note, calls, failed) == ("workflow, 5 launched\nfails with ORB-1400", "5", "5")
+    assert float(median.removesuffix(" s")) >= SECONDS
+    assert rows["Parcel.store"] == ["workflow, 1 launched", "0", "0", "–", "–"]
+
+
+async def test_a_steps_call_with_an_idempotency_key_counts_for_its_method(visitor):
+    async with OrbitNode(port=0, http_port=0, actors=[Parcel]) as node:
+        with pytest.raises(InvocationFailed):
+            await node.actor(Parcel, 1).trace()
+        await visitor.open(node.http_url)
+        await visitor.sees("#methods", "Parcel.track")
+        await visitor.wait("[...methods.rows].every(row => row.cells[1].textContent === '1')")
+        failed = {name: cells[2] for name, cells in (await visitor.methods()).items()}
+    assert failed == {"Parcel.trace": "1", "Parcel.track": "1"}
+
+
+def count_marks(chart, look):
+    """Return a script that counts the separate marks that a chart paints for a series, by the pixels of its paths."""
+    return f"""(() => {{
+        const paths = [...document.querySelectorAll("#{chart} path.{look}")];
+        const box = paths[0].ownerSVGElement.viewBox.baseVal;
+        const canvas = new OffscreenCanvas(1200, 100).getContext("2d");
+        for (const path of paths) {{
+            const [style, scaled] = [getComputedStyle(path), new Path2D()];
+            scaled.addPath(new Path2D(path.getAttribute("d")), {{ a: 1200 / box.width }});
+            Object.assign(canvas, {{ lineCap: style.strokeLinecap, lineWidth: parseFloat(style.strokeWidth) }});
+            canvas.stroke(scaled);
+        }}
+        const columns = Array.from({{ length: 1200 }}, (_, x) => +canvas.getImageData(x, 0, 1, 100).data.some(Boolean));
+        return columns.join("").match(/1+/g)?.length ?? 0;
+    }})()"""
+
+
+async def test_each_rare_call_is_a_point_in_the_charts(visitor):
+    async with OrbitNode(port=0, http_port=0, actors=[Parcel]) as node:
+        await visitor.open(node.http_url)
+        for is_lost in (False, True, False):
+            await asyncio.gather(node.actor(Parcel, 1).track(is_lost), return_exceptions=True)
+            await asyncio.sleep(3)
+        for chart, look, marks in (("latency", "main", 3), ("latency", "second", 3), ("calls", "failed", 1)):
+            await visitor.wait(f"{count_marks(chart, look)} === {marks}")
+        ended = await visitor.run("performance.getEntriesByType('resource').map(request => request.name)")
+        assert f"{node.http_url}/events" not in ended, "the page has given up a node that only had little to do"
+
+
+@needs.signals
+async def test_on_postgresql_a_killed_nodes_calls_stay_and_a_frozen_node_is_lost(visitor, database_url, tmp_path):
+    async def calls_shown():
+        return (await visitor.methods())["Account.credit"][1]
+
+    settings = {"ORBIT_STATE": database_url, "ORBIT_DIRECTORY": database_url}
+    options = "--actors", Account.__module__, "--http-port", "0"
+    nodes = own, other, victim = [NodeProcess(name, tmp_path, *options, settings=settings) for name in "abc"]
+    async with AsyncExitStack() as stack:
+        for node in nodes:
+            stack.push_async_callback(node.kill)
+            await node.start()
+        await visitor.open(own.page)
+        await visitor.sees("#headline", "All 3 nodes work.")
+        async with OrbitClient(own.url) as client:
+            await asyncio.gather(*(client.actor(Account, f"k{number}").credit(1) for number in range(90)))
+        await visitor.wait("methods.rows[0]?.cells[1].textContent - methods.rows[0]?.cells[2].textContent === 90")
+        calls = await calls_shown()
+        assert await visitor.run("nodes.rows[2].cells[3].textContent") != "0", "the victim has served no call"
+
+        await victim.kill()
+        await visitor.sees("#headline", "2 of 3 nodes work.")
+        assert await calls_shown() == calls
+        await victim.start()
+        await visitor.sees("#headline", "All 3 nodes work.")
+        assert await calls_shown() == calls
+
+        os.kill(own.pid, signal.SIGSTOP)
+        await visitor.sees("#trouble", "This page has lost its node.")
+        for _ in range(2):
+            await visitor.click("#pause")
+            assert await visitor.texts("#live span, #headline, #summary") == ["no answer", "", ""]
+        assert await visitor.run("problems.querySelector('a').port") == other.page.rpartition(":")[2]
+        os.kill(own.pid, signal.SIGCONT)
+        await visitor.sees("#headline", "All 3 nodes work.")
+        assert await visitor.texts("#live span") == ["live"]
+
+
+def test_a_visitor_from_another_machine_sees_figures_and_notices_a_pulled_cable():
+    if (reason := why_not()) is not None:
+        pytest.skip(reason)
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
+    command = ["unshare", "--net", sys.executable, "-m", "tests.node.admin.page.remote_visit"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr

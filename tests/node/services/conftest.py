@@ -1,0 +1,3 @@
+from tests.services.conftest import connect, serve, stack, until
+
+__all__ = ["connect", "serve", "stack", "until"]
