@@ -7,13 +7,12 @@ an item, so only such calls show whether the retry works on the same items.
 
 from __future__ import annotations
 
-import math
 from bisect import bisect
 from collections import Counter
-from collections.abc import Container, Hashable, Iterable, Sequence
+from collections.abc import Collection, Container, Hashable, Iterable, Sequence
 from typing import NamedTuple
 
-from orbit_lite.actors.calls.saved_calls import SavedCall, digest
+from orbit_lite.actors.calls.saved_calls import NO_ITEM, SavedCall, digest
 from orbit_lite.actors.effects import REACH_SIZE
 from orbit_lite.errors import quote
 from orbit_lite.model import AddressableReference
@@ -28,11 +27,13 @@ class Try(NamedTuple):
         key: the same for equal calls of one method.
         position: its number among the method's calls.
         pauses: how often the method had awaited something other than a change of an actor.
+        task: the task or thread that has made it.
     """
 
     key: str
     position: int
     pauses: int
+    task: Hashable
 
 
 class _Skip(NamedTuple):
@@ -40,11 +41,25 @@ class _Skip(NamedTuple):
     saved: SavedCall
     callee: AddressableReference
     follows_news: bool
-    #: The skipped call by which the same task has named the item, if any.
-    opener: SavedCall | None
 
 
-def unnamed_repeats(tries: Iterable[Try], succeeded: Container[int]) -> set[str]:
+def items_of(tries: Collection[Try], repeated: Container[str] = ()) -> dict[int, str]:
+    """Return, by position, the key of the last call by which the same task had named an item.
+
+    Args:
+        repeated: the keys of the calls that earlier attempts have made more than once.
+    """
+    counts = Counter(one.key for one in tries)
+    last: dict[Hashable, str] = {}
+    items = {}
+    for one in tries:
+        items[one.position] = last.get(one.task, NO_ITEM)
+        if counts[one.key] == 1 and one.key not in repeated:
+            last[one.task] = one.key
+    return items
+
+
+def unnamed_repeats(tries: Collection[Try], succeeded: Container[int]) -> set[str]:
     """Return the keys of the calls that a failed attempt may have made once for each item of an outside list.
 
     Between such calls it has awaited other work, and has named no item. So no retry could check their saved results.
@@ -59,10 +74,13 @@ def unnamed_repeats(tries: Iterable[Try], succeeded: Container[int]) -> set[str]
             first.setdefault(one.key, one)
             last[one.key] = one
     naming = [one.position for key, one in first.items() if last[key] is one]
+    items = items_of(tries)
     return {
         key
         for key, one in first.items()
-        if last[key].pauses > one.pauses and not _has_between(naming, one.position, last[key].position)
+        if last[key].pauses > one.pauses
+        and items[one.position] == items[last[key].position]
+        and not _has_between(naming, one.position, last[key].position)
     }
 
 
@@ -88,27 +106,20 @@ class RetryPath:
         self._made: set[str] = set()
         #: The actors that have given another answer than to a failed attempt; empty text stands for a query.
         self._news: set[str] = set()
-        #: For each task or thread, its last call that has named an item; None if that call was not skipped.
-        self._openers: dict[Hashable, SavedCall | None] = {}
 
     @property
     def skipped(self) -> list[SavedCall]:
         """The earlier calls whose results the method has got in place of a call."""
         return [skip.saved for skip in self._skips]
 
-    def item_start(self, task: Hashable) -> float:
-        """Return the saved position at which a task's item begins: 0 if it has named none, infinity if it is new."""
-        if task not in self._openers:
-            return 0
-        return math.inf if (opener := self._openers[task]) is None else opener.position
+    @property
+    def has_gone_on(self) -> bool:
+        """Whether the method has both skipped a call, and really changed an actor."""
+        return bool(self._skips and self._made)
 
-    def note_item(self, task: Hashable, opener: SavedCall | None) -> None:
-        """Record a call that names an item, with the saved call that has stood in for it, if any."""
-        self._openers[task] = opener
-
-    def note_skip(self, task: Hashable, key: str, saved: SavedCall, callee: AddressableReference) -> None:
+    def note_skip(self, key: str, saved: SavedCall, callee: AddressableReference) -> None:
         """Record that the method has got a saved result."""
-        self._skips.append(_Skip(key, saved, callee, bool(self._news), self._openers.get(task)))
+        self._skips.append(_Skip(key, saved, callee, bool(self._news)))
         self._relied_on |= saved.reach
         self._has_skipped_after_read |= self.has_read
 
@@ -132,8 +143,8 @@ class RetryPath:
         """
         if (skip := self._for_another_item(left_out)) is not None:
             return (
-                f"its retry has skipped a call of {quote(str(skip.callee))} that a failed attempt may have made for "
-                f"another item: {_WAY_OUT}. In a loop, pass the item's id to each call that changes an actor"
+                f"its retry may have taken a call of {quote(str(skip.callee))} for one that a failed attempt has made "
+                f"for another item: {_WAY_OUT}. In a loop, pass the item's id to each call that changes an actor"
             )
         if (actor := self._undone(left_out)) is not None:
             return (
@@ -167,7 +178,7 @@ class RetryPath:
             for actor in saved.reach
         }
         methods = {method for _, method in last}
-        for _, saved, callee, follows_news, _ in self._skips:
+        for _, saved, callee, follows_news in self._skips:
             for actor in saved.reach - self._seen:
                 is_loop = follows_news or counts[actor, saved.method] > 2
                 suspects = methods - {saved.method} if is_loop else methods
@@ -182,22 +193,26 @@ class RetryPath:
         counts = Counter(key for _, key in calls)
         starts = {key: saved.position for saved, key in reversed(calls)}
         ends = {key: saved.position for saved, key in calls}
+        by_key = {key: saved for saved, key in calls}
+        items = Counter(key for key, _ in {(key, saved.item) for saved, key in calls})
         naming = [saved for saved, key in calls if counts[key] == 1 and key not in self._made]
         positions = [saved.position for saved in naming]
-        missed = {saved.position: key for key, saved in left_out}
-        missed_keys, latest = set(missed.values()), max(missed, default=0)
+        missed = {saved for _, saved in left_out}
+        missed_keys, latest = {key for key, _ in left_out}, max((saved.position for saved in missed), default=0)
+        has_same_items = missed.isdisjoint(naming)
         for skip in self._skips:
-            key, saved, _, follows_news, opener = skip
+            key, saved, _, follows_news = skip
             goes_on = key in self._made
             index = bisect(positions, saved.position)
-            follower = naming[index] if index < len(naming) else None
             if counts[key] == 1:
                 is_wrong = goes_on and follows_news and (latest > saved.position or saved.actor in self._news)
-            elif not _has_between(positions, starts[key], ends[key]):
+            elif items[key] == 1 and not _has_between(positions, starts[key], ends[key]):
                 is_wrong = goes_on or key in missed_keys
-            else:  # the next call names the item, unless it opens the next one
-                is_wrong = follower is not None and follower.position in missed and follower.position < ends[key]
-                is_wrong = is_wrong and not (opener and follower and opener.method == follower.method)
+            elif has_same_items:
+                is_wrong = goes_on and key in missed_keys
+            else:  # the next call names the item, unless it is like the one that has named this item
+                follower, opener = naming[index] if index < len(naming) else saved, by_key.get(saved.item, saved)
+                is_wrong = follower in missed and follower.position < ends[key] and follower.method != opener.method
             if is_wrong:
                 return skip
         return None

@@ -4,12 +4,13 @@ Entries are only added or replaced, since the methods that an attempt reaches sa
 
 | name | value |
 |---|---|
-| the method's place, the call's digest, and a count of equal calls | `UNDOS POSITION ACTOR METHOD RESULT` |
+| the method's place, the call's digest, and a count of equal calls | `UNDOS POSITION ACTOR METHOD ITEM RESULT` |
 | such a name, `+` and an offset | the rest of a long value |
 | the place, ` read ` and a call's digest | `POSITION ANSWER` of a call that has changed nothing, or of a query |
 | `undos` | how often attempts have undone calls |
 | `undone ` and an actor's digest, `wide` or `all` | the calls of that kind that were saved with fewer undos are void |
 | the place and ` stop` | why the method must not run again |
+| the place and ` doubt` | the objection of a retry that has failed afterwards |
 
 An empty value is a call that no longer counts. A result ends with the mark of its `Effect`.
 A call is *wide* if it may have changed other actors than its callee.
@@ -29,6 +30,7 @@ from orbit_lite.model.actor_text import actor_to_text
 #: With actors' digests, the kinds of calls that an attempt can undo.
 WIDE: Final = "wide"
 ALL: Final = "all"
+NO_ITEM: Final = "-"
 #: Characters of a value in one entry.
 _PIECE: Final = 2_000
 #: The different reads of a method whose answers are compared.
@@ -42,12 +44,14 @@ class SavedCall(NamedTuple):
         position: its number among the calls of its method.
         actor: the callee's digest.
         method: the digest of the callee's type and method.
+        item: the digest of the last call by which the same task had named an item, or `NO_ITEM`.
         result: JSON text, and the mark of the call's effect.
     """
 
     position: int
     actor: str
     method: str
+    item: str
     result: str
 
     @property
@@ -98,12 +102,15 @@ class SavedCalls:
         """Why the method must not run again; empty if it may."""
         return self._entries.get(f"{self._place} stop", "")
 
-    def take(self, call: str, after: float = 0) -> SavedCall | None:
-        """Return an earlier call that has this digest and counts. Of equal calls, the first `after` a position."""
+    @property
+    def doubt(self) -> str:
+        """The objection of an earlier retry that has failed afterwards; empty if there was none."""
+        return self._entries.get(f"{self._place} doubt", "")
+
+    def take(self, call: str, item: str) -> SavedCall | None:
+        """Return an earlier call that has this digest and counts. Of equal calls, the first one for this item."""
         equal = self._untaken.get(call, {})
-        if call not in self.repeated:
-            after = 0
-        name = next((name for name, saved in equal.items() if saved.position > after), None)
+        name = next((name for name, saved in equal.items() if saved.item == item or call not in self.repeated), None)
         return None if name is None else equal.pop(name)
 
     def left_out(self) -> list[tuple[str, SavedCall]]:
@@ -143,15 +150,19 @@ class SavedCalls:
         """Learn from newer entries how many undos there are, so that the next one holds for their calls, too."""
         self._latest_undos = max(self._latest_undos, int(entries.get("undos", 0)))
 
-    def news(self, calls: Iterable[tuple[str, SavedCall]], undone: Iterable[str], stop: str) -> dict[str, str]:
+    def news(
+        self, calls: Iterable[tuple[str, SavedCall]], undone: Iterable[str], stop: str, doubt: str
+    ) -> dict[str, str]:
         """Return the entries that a failed attempt adds, in the order in which they must be saved.
 
         Args:
             calls: the calls that it has made, each after its digest.
             undone: the kinds of calls that it has undone. That holds for all methods and attempts so far.
             stop: why the method must not run again, if that is so.
+            doubt: its objection, if it has one.
         """
         entries = {f"{self._place} stop": stop} if stop else {}
+        entries |= {f"{self._place} doubt": doubt} if doubt else {}
         entries |= dict.fromkeys(sorted(self._dropped), "")
         entries |= {f"{self._place} read {call}": " ".join(map(str, read)) for call, read in self._reads.items()}
         if marks := [f"undone {kind}" for kind in undone]:
@@ -176,7 +187,7 @@ class SavedCalls:
             return None
         while piece := self._entries.get(f"{name}+{len(value)}"):
             value += piece
-        undos, position, actor, method, result = value.split(" ", 4)
-        saved = SavedCall(int(position), actor, method, result)
+        undos, position, actor, method, item, result = value.split(" ", 5)
+        saved = SavedCall(int(position), actor, method, item, result)
         kinds = (ALL, actor, WIDE) if saved.is_wide else (ALL, actor)
         return None if any(int(self._entries.get(f"undone {kind}", 0)) > int(undos) for kind in kinds) else saved

@@ -18,7 +18,7 @@ import asyncio
 import logging
 import sys
 from collections import ChainMap
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -28,9 +28,9 @@ from weakref import WeakKeyDictionary
 
 from orbit_lite.actors.call import ActorCall, Stage
 from orbit_lite.actors.calls.cell import Cell, Surroundings
-from orbit_lite.actors.calls.retry_path import RetryPath, Try, unnamed_repeats
+from orbit_lite.actors.calls.retry_path import RetryPath, Try, items_of, unnamed_repeats
 from orbit_lite.actors.calls.routing import Moved
-from orbit_lite.actors.calls.saved_calls import ALL, WIDE, SavedCall, SavedCalls, digest
+from orbit_lite.actors.calls.saved_calls import ALL, NO_ITEM, WIDE, SavedCall, SavedCalls, digest
 from orbit_lite.actors.effects import REACH_SIZE, Effect, OwnChange, effect_of, listed_actors, wide_mark
 from orbit_lite.actors.idempotency import call_digest
 from orbit_lite.actors.mailbox import MailboxState
@@ -150,7 +150,8 @@ class ScheduledWork:
         self._note_change(cell, call, made, caller, change)
         if not objection:
             return None
-        name, reason = f"check-{made.delivery[0]}", f"{call.method} has succeeded, but {objection}"
+        reason = f"{call.method} has succeeded, but {objection}"
+        name = f"check-{made.delivery[0]}-{digest(reason)[:6]}"
         _log.error("%s parks the call %s: %s", quote(str(call.reference)), name, reason)
         return LaterCall(name, call.reference, CHECK, render_arguments([reason]), made.delivery[1])
 
@@ -208,11 +209,12 @@ class _Sent:
     def effect(self) -> Effect:
         return effect_of(self.call.mark)
 
-    def saved(self, result: str) -> SavedCall:
+    def saved(self, result: str, item: str = NO_ITEM) -> SavedCall:
         return SavedCall(
             self.position,
             digest(self.call.reference),
             digest(f"{self.call.reference.addressable_type}.{self.call.method}")[:REACH_SIZE],
+            item,
             result,
         )
 
@@ -250,6 +252,8 @@ class _MadeCalls:
         #: By position, the calls that were no reads, and those among them that have changed an actor or were skipped.
         self._tries: dict[int, Try] = {}
         self._succeeded: set[int] = set()
+        #: For each task or thread, the key of its last call that has named an item.
+        self._items: dict[Hashable, str] = {}
         #: The reads, and the turns of the loop while no call was under way; and the callback that counts such a turn.
         self._pauses = self._under_way = 0
         self._next_pause: asyncio.Handle | None = None
@@ -316,9 +320,10 @@ class _MadeCalls:
 
     def objection(self, call: ActorCall) -> str:
         """Return why a method that has returned may have relied on a saved result that does not hold, or empty text."""
-        if not self._path.skipped:
-            return ""
         left_out = self._earlier.left_out()
+        objection = self._earlier.doubt if left_out else ""
+        if objection or not self._path.skipped:
+            return objection
         objection = self._path.objection(left_out)
         if not objection and self._path.is_in_doubt(left_out):
             _log.warning(
@@ -370,18 +375,18 @@ class _MadeCalls:
         key = digest(f"{callee} {_digest_of(call, has_random_id=has_random_key)}")
         earlier = await self._load()
         task = current_job.get() or asyncio.current_task()
-        saved = earlier.take(key, self._path.item_start(task))
-        names_item = key not in earlier.repeated
+        item = self._items.get(task, NO_ITEM)
+        saved = earlier.take(key, item)
+        if key not in earlier.repeated:
+            self._items[task] = key
         self._count += 1
-        self._tries[self._count] = Try(key, self._count, self._pauses)
+        self._tries[self._count] = Try(key, self._count, self._pauses, task)
         if saved and has_random_key:
             actor = AddressableReference.of(callee, _field(parse_result(saved.result), "id"))
         if is_job:
             self._jobs.add(actor)
         if saved:
-            self._path.note_skip(task, key, saved, actor)
-            if names_item:
-                self._path.note_item(task, saved)
+            self._path.note_skip(key, saved, actor)
             self._succeeded.add(self._count)
             return parse_result(saved.result)
         self._path.note_contact([digest(actor)])
@@ -401,12 +406,11 @@ class _MadeCalls:
             if sent.effect is Effect.NONE:
                 self._note_read(key, sent.position, digest(actor), render_json(value, "the result"))
                 del self._sent[sent], self._tries[sent.position]
+                self._items[task] = item
             else:
                 sent.result = render_json(value, "the result") + call.mark
                 self._succeeded.add(sent.position)
                 self._path.note_change(key)
-                if names_item:
-                    self._path.note_item(task, None)
                 self._path.note_contact(listed_actors(call.mark))
             return value
         finally:
@@ -435,6 +439,7 @@ class _MadeCalls:
         if not all(sent.result for sent in self._sent):
             await records.read([], is_fresh=True)
         calls = []
+        items = items_of(self._tries.values(), self._earlier.repeated)
         undone = {digest(actor) for actor in self._failed_jobs}
         last = {sent.call.reference: sent for sent in self._sent}
         for sent in self._sent:
@@ -442,7 +447,7 @@ class _MadeCalls:
             result = sent.result or await records.answer(call.reference, call.id)
             if not result or failure_in(result) is not None:
                 continue
-            saved = sent.saved(result)
+            saved = sent.saved(result, items[sent.position])
             calls.append((sent.key, saved))
             is_put_back = sent.effect in _PUT_BACK and last[call.reference].effect in _PUT_BACK
             if sent.is_cleanup or is_put_back or sent.effect is Effect.ANY_UNDO:
@@ -461,7 +466,8 @@ class _MadeCalls:
                 self.delivery[0],
                 quote(", ".join(sorted(actors))),
             )
-        return self._earlier.news([call for call in calls if call[0] not in repeats], sorted(undone), self._stop)
+        doubt = self._path.objection(self._earlier.left_out()) if self._path.has_gone_on else ""
+        return self._earlier.news([call for call in calls if call[0] not in repeats], sorted(undone), self._stop, doubt)
 
     def _repeats(self) -> set[str]:
         return unnamed_repeats(self._tries.values(), self._succeeded)

@@ -30,6 +30,7 @@ from orbit_lite.actors.runs.states import ENDED
 from orbit_lite.actors.state import StateCodec
 from orbit_lite.actors.store.answers import failure_in
 from orbit_lite.actors.subscriptions.events import EVENTS, Event, stamp_in
+from orbit_lite.actors.system_methods import CHECK
 from orbit_lite.actors.turns.declared import Declared
 from orbit_lite.actors.values.changes.stamps import BLANK, INPUT, UNDECIDED, on_doubt, word_for
 from orbit_lite.actors.values.fields import is_record
@@ -131,7 +132,7 @@ class Check:
             await self.end()
             self._actor = actor
         for call in part.later:
-            if self._is_wanted(call.target):
+            if self._is_wanted(call.target) and call.method != CHECK:
                 self.counts["calls"] += 1
                 self._try(f"scheduled call {quote(call.name)!r}", partial(self._check_call, call))
         if not self._is_wanted(actor):

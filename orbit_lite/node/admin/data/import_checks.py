@@ -17,6 +17,7 @@ from orbit_lite.actors.runs.states import ENDED
 from orbit_lite.actors.state import StateCodec
 from orbit_lite.actors.store.dump import Part
 from orbit_lite.actors.store.prepared import PREPARED
+from orbit_lite.actors.system_methods import CHECK
 from orbit_lite.actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite.actors.values.arguments import parse_arguments, size_without_names
 from orbit_lite.actors.values.changes.stamps import UNSTAMPED
@@ -163,7 +164,7 @@ class Checks:
         for call in part.calls:
             if 0 < call.due < _EARLIEST_MS:
                 yield f'"due_ms": {call.due} is {moment(call.due)}: write milliseconds since 1970, or 0 for now', True
-            if (target := registry.get(call.target.addressable_type)) is not None:
+            if call.method != CHECK and (target := registry.get(call.target.addressable_type)) is not None:
                 try:
                     check_call(target, call)
                 except OrbitError as error:
