@@ -157,6 +157,8 @@ class RetryPath:
         """Return whether the path fits a wrong skip, although it also fits most healthy retries."""
         first = min(skip.saved.position for skip in self._skips)
         later = [saved for _, saved in left_out if saved.position > first]
+        if self._made and {key for key, _ in left_out}.intersection(saved.item for saved in self.skipped):
+            return True
         return bool(later) and (
             self._has_skipped_after_read
             or any(skip.key in self._made for skip in self._skips)
@@ -205,7 +207,8 @@ class RetryPath:
             goes_on = key in self._made
             index = bisect(positions, saved.position)
             if counts[key] == 1:
-                is_wrong = goes_on and follows_news and (latest > saved.position or saved.actor in self._news)
+                has_moved_on = follows_news and (latest > saved.position or saved.actor in self._news)
+                is_wrong = goes_on and (has_moved_on or saved.item in missed_keys)
             elif items[key] == 1 and not _has_between(positions, starts[key], ends[key]):
                 is_wrong = goes_on or key in missed_keys
             elif has_same_items:

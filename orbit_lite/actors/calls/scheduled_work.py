@@ -327,7 +327,7 @@ class _MadeCalls:
         objection = self._path.objection(left_out)
         if not objection and self._path.is_in_doubt(left_out):
             _log.warning(
-                "the retry of %s.%s has skipped a call, and left out a later call of a failed attempt. Check its "
+                "the retry of %s.%s has skipped a call, and left out another call of a failed attempt. Check its "
                 "effects: that call may have undone the skipped one, or the skipped one was for another item",
                 quote(str(call.reference)),
                 call.method,

@@ -333,6 +333,22 @@ def test_a_misspelt_type_is_named_and_replaces_nothing(orbit, file):
         assert (told.status, actors_in(told.out)) == (0, actors_in(LINES))
 
 
+def test_the_parked_objection_of_a_retry_is_no_call_of_a_missing_method(orbit, file, tmp_path):
+    call = {
+        "name": "n",
+        "target": {"type": "Counter", "key": "a"},
+        "method": "$check",
+        "arguments": ["look"],
+        "due_ms": 0,
+    }
+    file.write_text(json.dumps({"type": "Counter", "key": "a", "state": {"value": 5}, "calls": [call]}))
+    with running(actors=[Counter], data_dir=tmp_path / "node") as endpoint:
+        told = orbit("actors", "import", str(file), endpoint)
+        assert (told.status, "would fail" in told.err) == (0, False)
+        told = orbit("actors", "check", f"--actors={Counter.__module__}", endpoint)
+        assert (told.status, "$check" in told.out + told.err) == (0, False), told
+
+
 def test_a_slip_is_refused_and_a_leftover_of_earlier_code_is_named(orbit, file, tmp_path):
     line = {"type": "Counter", "key": "a", "state": {"value": 5}}
     call = {"name": "n", "target": {"type": "Counter", "key": "a"}, "method": "add", "arguments": [], "due_ms": 10**13}
