@@ -127,16 +127,16 @@ SAVED_NAMES = {
     "raft.core.errors.WipedNode": "raft.core.errors.WipedNode",
     "raft.proposals.Overdue": "raft.proposals.Overdue",
     "raft.transfer._MachineFailed": "raft.transfer._MachineFailed",
-    "rpc.client.dial_errors._DialEnded": "DialEnded",
-    "rpc.client.dial_errors._DialFailed": "rpc.client.channel._DialFailed",
-    "rpc.client.dial_errors._DialForbidden": "DialForbidden",
-    "rpc.client.dial_errors._DialInsecure": "DialInsecure",
-    "rpc.client.dial_errors._DialMisled": "DialMisled",
-    "rpc.client.dial_errors._DialMissed": "DialMissed",
-    "rpc.client.dial_errors._DialRefused": "rpc.client.channel._DialRefused",
-    "rpc.client.dial_errors._DialReset": "DialReset",
-    "rpc.client.dial_errors._DialUnresolved": "DialUnresolved",
-    "rpc.client.dial_errors._DialUntrusted": "DialUntrusted",
+    "rpc.client._dial_errors._DialEnded": "DialEnded",
+    "rpc.client._dial_errors._DialFailed": "rpc.client.channel._DialFailed",
+    "rpc.client._dial_errors._DialForbidden": "DialForbidden",
+    "rpc.client._dial_errors._DialInsecure": "DialInsecure",
+    "rpc.client._dial_errors._DialMisled": "DialMisled",
+    "rpc.client._dial_errors._DialMissed": "DialMissed",
+    "rpc.client._dial_errors._DialRefused": "rpc.client.channel._DialRefused",
+    "rpc.client._dial_errors._DialReset": "DialReset",
+    "rpc.client._dial_errors._DialUnresolved": "DialUnresolved",
+    "rpc.client._dial_errors._DialUntrusted": "DialUntrusted",
     "rpc.link.endings.ConnectionEnded": "rpc.link.endings.ConnectionEnded",
     "rpc.link.endings.ConnectionLost": "rpc.link.endings.ConnectionLost",
     "rpc.link.endings.StreamReset": "rpc.link.endings.StreamReset",
@@ -186,3 +186,16 @@ def saved_name(cls: type) -> tuple[str, str]:
         return _PACKAGE, cls.__qualname__.lstrip("_")
     module, _, name = f"{_PACKAGE}.{saved}".rpartition(".")
     return module, name
+
+
+def current_path(path: str) -> str:
+    """Return where to import the exception class that any release has had at a dotted path.
+
+    A class of the library keeps its name when its file moves. If it is gone, this gives the path of OrbitError.
+    """
+    package, _, inner = path.partition(".")
+    module, _, name = inner.rpartition(".")
+    if package != _PACKAGE or not module or inner in SAVED_NAMES:
+        return path
+    places = (place for place, saved in SAVED_NAMES.items() if place != saved and place.endswith(f".{name}"))
+    return f"{_PACKAGE}.{next(places, 'errors.OrbitError')}"

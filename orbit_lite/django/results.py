@@ -14,6 +14,7 @@ from django.utils.functional import Promise
 
 from orbit_lite._base.json_text import NestedTooDeeply
 from orbit_lite.actors.model.json_values import as_builtin
+from orbit_lite.actors.saved_names import current_path
 from orbit_lite.django.interface import Task, TaskError, TaskResult, TaskResultStatus, normalize_json
 
 
@@ -95,12 +96,17 @@ def result_of(task: Task, alias: str, result_id: str, report: Report) -> TaskRes
         args=call["args"],
         kwargs=call["kwargs"],
         backend=alias,
-        errors=[TaskError(**error) for error in report["errors"]],
+        errors=[_task_error(**error) for error in report["errors"]],
         worker_ids=[attempt["node"] for attempt in attempts],
     )
     if result.status == TaskResultStatus.SUCCESSFUL:
         object.__setattr__(result, "_return_value", attempts[-1]["value"])  # Django offers backends no other way
     return result
+
+
+def _task_error(exception_class_path: str, traceback: str) -> TaskError:
+    """Django imports the class by its path, which another release may have stored."""
+    return TaskError(exception_class_path=current_path(exception_class_path), traceback=traceback)
 
 
 def _as_enqueued(task: Task, alias: str, call: Call) -> Task:

@@ -259,6 +259,12 @@ def test_a_failed_dial_that_an_earlier_release_has_saved_keeps_its_class():
         assert issubclass(pickle.loads(f"c{module}\n{name}\n.".encode()), OSError)  # noqa: S301  # our own
 
 
+def test_a_failed_dial_has_the_path_that_the_last_release_pickles():
+    kind = pickle.loads(b"corbit_lite.rpc.client._dial_errors\n_DialUnresolved\n.")  # noqa: S301  # our own
+    assert issubclass(kind, socket.gaierror)
+    assert b"orbit_lite.rpc.client._dial_errors" in pickle.dumps(kind("no"))
+
+
 @CLIENTS
 async def test_a_silent_server_is_a_timeout_if_the_deadline_comes_before_connect_timeout(client):
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -20,11 +20,14 @@ from orbit_lite import (
     ConfigurationError,
     InvocationFailed,
     Jobs,
+    OrbitError,
     SerializationError,
     WorkflowCancelled,
 )
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors.state import BadState
 from orbit_lite.django import Backend, setup
+from orbit_lite.errors import ConnectionLost
 from orbit_lite.testing import virtual_time
 from store import tasks
 from store.interface import TaskResultDoesNotExist, TaskResultMismatch, default_task_backend, signals, task
@@ -120,6 +123,25 @@ def test_times_are_naive_without_use_tz(node):
 
 def test_a_traceback_names_the_line_of_the_task(node):
     assert 'raise SoldOut("no tea")' in finished(tasks.sell.enqueue()).errors[0].traceback
+
+
+@pytest.mark.parametrize(
+    ("stored", "kind"),
+    [
+        ("orbit_lite.rpc.client._dial_errors._DialRefused", ConnectionRefusedError),
+        ("orbit_lite.rpc.client.channel._DialRefused", ConnectionRefusedError),
+        ("orbit_lite.rpc.server._binding.ListenError", OSError),
+        ("orbit_lite._actors.state.BadState", BadState),
+        ("orbit_lite.http2._old_forms.OutOfRange", OrbitError),  # it is gone, and an RpcError has the same name
+        ("orbit_lite.errors.ConnectionLost", ConnectionLost),
+        ("orbit_lite.WorkflowCancelled", WorkflowCancelled),
+        ("store.tasks.SoldOut", tasks.SoldOut),
+    ],
+)
+def test_an_error_that_an_earlier_release_has_stored_has_its_class(node, monkeypatch, stored, kind):
+    monkeypatch.setattr("orbit_lite.actors.workflows.execution.attempt.class_path", lambda _: stored)
+    found = finished(tasks.sell.enqueue()).errors[0].exception_class
+    assert found is kind or (kind in (ConnectionRefusedError, OSError) and issubclass(found, kind))
 
 
 def test_a_return_value_that_is_too_large_fails_the_task_and_the_signal_says_so(node, heard):

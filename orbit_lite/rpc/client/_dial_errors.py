@@ -1,7 +1,7 @@
 """The errors of a channel's failed dial. Each is a ConnectError, and has the class that grpclib raises in its place.
 
-So the `except` clauses of a program for grpclib go on matching. The classes are not made on demand, because pickles
-and saved workflow runs find them by name. None is a TimeoutError, which callers take for the end of their deadline.
+So the `except` clauses of a program for grpclib go on matching. None is a TimeoutError, which callers take for the end
+of their deadline. The classes are not made on demand, and this file keeps its path, because pickles name them.
 """
 
 from __future__ import annotations
