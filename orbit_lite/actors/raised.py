@@ -147,14 +147,24 @@ def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseExc
     try:
         name, args, attributes = parse_strictly(text)
         registered = next(cls for cls in classes if cls.__name__ == name)
-        known = {saved_name(cls): cls for cls in subclasses_of(registered)}
+        known = {saved_name(cls): cls for cls in subclasses_of(registered) if "_is_combined" not in vars(cls)}
         found = [known[key] for key in map(tuple, attributes.get(CLASSES, ())) if key in known]
     except (ValueError, TypeError, AttributeError, StopIteration, RecursionError):
         return None
-    for cls in [*found, registered]:
+    for cls in [*_combined(found), *found, registered]:
         with suppress(ValueError, TypeError, AttributeError, OrbitError):  # another version may have written it
             return _rebuilt(cls, args, attributes)
     return None
+
+
+def _combined(classes: Sequence[Any]) -> list[type[BaseException]]:
+    """Return the class of a peer's error, which is made at run time, if that heads a list of a class and its bases.
+
+    It has the name of its first base, and the class of its gRPC status as its second base.
+    """
+    if len(classes) < 2 or classes[0] is not classes[1]:
+        return []
+    return [cls._combined_with(classes[0]) for cls in classes if hasattr(cls, "_combined_with")][:1]
 
 
 def subclasses_of(cls: type[BaseException]) -> Iterator[type[BaseException]]:

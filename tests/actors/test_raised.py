@@ -16,8 +16,9 @@ from hypothesis import strategies as st
 
 from orbit_lite import actor
 from orbit_lite.actors.raised import read_exception, registered_class, write_exception
-from orbit_lite.errors import TransactionAborted
+from orbit_lite.errors import InvocationFailed, Status, TransactionAborted
 from orbit_lite.rpc import Metadata
+from orbit_lite.rpc.wire import errors as rpc_errors
 from orbit_lite.testing import MemoryNode
 
 pytestmark = pytest.mark.pypy
@@ -148,3 +149,18 @@ def test_any_other_text_stands_for_no_exception(text: str) -> None:
 def test_a_peer_cannot_set_what_python_itself_uses() -> None:
     error: Any = read_exception('["Late",[5],{"hours":5,"__notes__":5,"__class__":5}]', [Late])
     assert vars(error) == {"hours": 5}
+
+
+@pytest.mark.parametrize("is_new_process", [False, True])
+def test_a_peers_error_keeps_both_of_its_classes(monkeypatch, is_new_process):
+    def received(status):
+        return rpc_errors.rpc_error(status, "no", metadata={"orbit-code": InvocationFailed.orb_code})
+
+    errors = [InvocationFailed.because("no"), received(Status.ABORTED), received(Status.NOT_FOUND)]
+    assert len({type(error) for error in errors}) == 3
+    for error in errors:
+        text = write_exception(error, Exception)
+        if is_new_process:
+            monkeypatch.setattr(rpc_errors, "_COMBINED", {})
+        copy = read_exception(text, [Exception])
+        assert (type(copy).__mro__[1:], str(copy)) == (type(error).__mro__[1:], str(error))

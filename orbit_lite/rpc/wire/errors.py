@@ -78,6 +78,11 @@ class RpcError(OrbitError, _GrpclibError):
         text = f"{self.code.name}: {quote(self.message, _LONGEST_TEXT)}" if self.message else self.code.name
         return self._with_places(text)
 
+    @classmethod
+    def _combined_with(cls, raised: type[OrbitError]) -> type[RpcError]:
+        """Return the class for a peer's error of the class `raised` that has come with this class's status."""
+        return _both(raised, cls)
+
 
 class Cancelled(RpcError):
     """The call was cancelled, by either side."""
@@ -284,6 +289,7 @@ def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]
         # Some classes take other arguments, but the peer sent only a message.
         members = {"__init__": OrbitError.__init__, "__str__": OrbitError.__str__, "__module__": raised.__module__}
         members["_is_bug"] = False  # it is the peer's answer
+        members["_is_combined"] = True
         members["__reduce__"] = lambda error: (_blank, (raised, by_status, error.args), vars(error))
         both = _COMBINED[raised, by_status] = type(raised.__name__, (raised, by_status), members)
     return both
