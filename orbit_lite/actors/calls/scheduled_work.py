@@ -38,7 +38,7 @@ from orbit_lite.actors.model.json_values import parse_result, render_json
 from orbit_lite.actors.queries.query import Found, Search
 from orbit_lite.actors.store.answers import failure_in
 from orbit_lite.actors.system_methods import CHECK
-from orbit_lite.actors.threads.job import current_job
+from orbit_lite.actors.threads import current_job
 from orbit_lite.actors.values.arguments import parse_arguments, render_arguments, split_stamps
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Json
