@@ -12,12 +12,14 @@ Workers that poll for jobs wait in a queue, too, when jobs become rare. But thei
 calls of an overload expire after they have got their turn. And if jobs are quick, far fewer polls come than before.
 
 A dependency that slows down by itself can leave the same trace. But then the cut brings no quick answers, so it ends
-after `TRIAL`, and is not repeated.
+after `TRIAL`, and is not repeated. Nor is a cut that brings quick answers, but no more of them: see `LimitTrial`.
 """
 
 from __future__ import annotations
 
 from math import inf
+
+from orbit_lite.rpc.server.limit_trial import TRIAL, LimitTrial
 
 #: A trace has so many quick answers in a row, so many late answers, and so many more expiries than late answers.
 RUN = 8
@@ -40,8 +42,6 @@ CUT = 0.4
 LEAST = 0.25
 #: The least that a call adds to a limit that is in use when the call ends.
 GROWTH = 0.125
-#: The timeouts within which a cut must bring quick answers: one for the old calls to end, and half for a new one.
-TRIAL = 1.5
 #: So many quick answers in a row show that a cut has helped. Fewer also come from a dependency that is mostly slow.
 HELPED = 3
 
@@ -71,14 +71,17 @@ class MethodLimit:
         self._expiries = 0  # less late answers, from 0 to RUN
         self._wasted = 0.0  # the wasted turns that nothing has outweighed, from 0 to RUN
         self._mostly_expire = False  # from when `_expiries` reaches RUN until it is 0 again
+        self._has_hung = False  # whether late answers have paused while most calls expired
         self._late_took = self._timeout = 0.0  # of the last late answer
         self._first_late_at = self._last_late_at = -inf
         self._cut_at = self._ends_at = -inf
+        self._loop_late_until = -inf  # a late loop counts for one timeout, since a busy one is punctual now and then
+        self._trial: LimitTrial | None = None  # of the last limit
 
     def refuses(self, timeout: float, now: float) -> bool:
         """Decide about a new call that finds the limit reached. A limit ends if it has refused none for a timeout."""
-        if now > self._ends_at:
-            self.most = inf
+        if now > self._ends_at or (self._trial is not None and self._trial.fails(now)):
+            self.most, self._ends_at = inf, -inf
             return False
         if timeout > 2 * self._timeout:  # it can outwait the queue
             return False
@@ -106,6 +109,10 @@ class MethodLimit:
     def end(self, crowd: int, started: float, timeout: float, now: float, is_answered: bool) -> None:
         """Record the end of a call. A caller who leaves late counts as an expiry: a proxy hides a part of the wait."""
         self.running -= 1
+        if self.is_loop_late:  # polls do not cause that, and a cut relieves it at once, so that a trial cannot compare
+            self._loop_late_until, self._trial = now + timeout, None
+        elif self._trial is not None and is_answered:
+            self._trial.count_answer(now)
         if started <= self._cut_at:  # it says nothing about the last cut
             return
         used = (now - started) / timeout
@@ -122,10 +129,11 @@ class MethodLimit:
             self._expiries = min(RUN, self._expiries + 1)
             self._wasted = max(0.0, self._wasted - 1 / RUN)
         if self._shows_a_queue(now):
-            if self._wasted >= WASTED or now < self._ends_at:
+            if now < self._ends_at or self._may_begin(now):
                 self._cut(now)
-        elif self._expiries == RUN and not (self.is_loop_late and self.late):
-            self._mostly_expire = True
+        elif self._expiries == RUN:
+            self._has_hung = self._has_hung or now - self._last_late_at > QUICK * timeout
+            self._mostly_expire = self._has_hung or now >= self._loop_late_until
 
     def _count_quick(self, crowd: int, started: float, timeout: float, now: float) -> None:
         self._quick += 1
@@ -136,11 +144,13 @@ class MethodLimit:
         kept = max(0.0, 1 - (now - self._quick_at) / timeout)
         self._quick_rate, self._quick_at = kept * self._quick_rate + 1 / timeout, now
         self._forget_trace()
+        if self._trial is not None and self._trial.has_failed_long_before(started):
+            self._trial = None
 
     def _forget_trace(self) -> None:
         self.late = self._expiries = 0
         self._wasted = 0.0
-        self._mostly_expire = False
+        self._mostly_expire = self._has_hung = False
 
     def _count_late(self, started: float, timeout: float, now: float) -> None:
         self._expiries = max(0, self._expiries - 1)
@@ -172,7 +182,12 @@ class MethodLimit:
         keep_coming = MORE * self.running / self._late_took > self._quick_rate  # by Little's law
         return have_grown and do_expire and keep_coming
 
+    def _may_begin(self, now: float) -> bool:
+        return self._wasted >= WASTED and not (self._trial is not None and self._trial.forbids_a_limit(now))
+
     def _cut(self, now: float) -> None:
+        if now >= self._ends_at:
+            self._trial = None if now < self._loop_late_until else LimitTrial(now, self._timeout)
         rate = self.late / (self._last_late_at - self._first_late_at)
         self.most = max(1, CUT * self._quick_crowd, rate * LEAST * self._timeout)
         self._quick_crowd = inf

@@ -2,7 +2,7 @@
 
 A call that queues for a pool is woken when it gets a connection, and then waits for its query. A long poll sleeps until
 it is answered, or it is woken together with all the others. So a call has had its turn if it was woken late, while
-another call slept on.
+another call slept on. A handler that awaits a task or a `gather` is woken when one of those tasks is.
 
 To observe every step of every handler would slow all calls down. So this looks only at late calls, now and then.
 """
@@ -14,7 +14,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Any
 
-from orbit_lite._base.runtime.internals import awaited_by
+from orbit_lite._base.runtime.internals import awaited_by, gathered_by
 
 #: The part of a timeout between two looks, and the least seconds, since a look visits all of a server's calls.
 _PAUSE, _LEAST_PAUSE = 0.25, 0.05
@@ -30,15 +30,15 @@ class Wakes:
     def __init__(self) -> None:
         self.due_at = -inf
         self._turned: set[asyncio.Task[Any]] = set()
-        self._awaited: dict[asyncio.Task[Any], asyncio.Future[Any]] = {}
-        self._sleepers: list[asyncio.Future[Any]] = []
+        self._awaited: dict[asyncio.Task[Any], set[asyncio.Future[Any]]] = {}
+        self._sleepers: list[set[asyncio.Future[Any]]] = []
 
     def look(self, tasks: Collection[asyncio.Task[Any]], timeout: float, now: float) -> None:
         """Note what the tasks of the late calls wait for. A kind of task that does not tell never has a turn."""
         self.due_at = now + max(_PAUSE * timeout, _LEAST_PAUSE)
         self._turned = set(filter(self.has_had_turn, tasks))
-        awaited = ((task, awaited_by(task)) for task in tasks)
-        self._awaited = {task: future for task, future in awaited if future is not None and not future.done()}
+        awaited = ((task, _waits_of(task)) for task in tasks)
+        self._awaited = {task: waits for task, waits in awaited if task not in waits and _sleeps(waits)}
         self._sleepers = list(self._awaited.values())
 
     def has_had_turn(self, task: asyncio.Task[Any]) -> bool:
@@ -47,9 +47,31 @@ class Wakes:
             return False
         if task in self._turned:
             return True
-        future = self._awaited.get(task)
-        if future is None or future is awaited_by(task):
+        waits = self._awaited.get(task)
+        if waits is None or _waits_of(task) <= waits:
             return False
-        while self._sleepers and self._sleepers[-1].done():
+        while self._sleepers and not _sleeps(self._sleepers[-1]):
             self._sleepers.pop()
         return bool(self._sleepers)
+
+
+def _waits_of(task: asyncio.Task[Any]) -> set[asyncio.Future[Any]]:
+    """Return what a task waits for in the end, through other tasks and `gather`. A ready task stands for itself."""
+    waits: set[asyncio.Future[Any]] = set()
+    seen: set[asyncio.Future[Any]] = set()  # tasks may wait for each other
+    todo: list[asyncio.Future[Any]] = [task]
+    while todo:
+        if (future := todo.pop()) in seen:
+            continue
+        seen.add(future)
+        if isinstance(future, asyncio.Task) and (awaited := awaited_by(future)) is not None:
+            todo.append(awaited)
+        elif children := [child for child in gathered_by(future) if not child.done()]:
+            todo += children
+        else:
+            waits.add(future)
+    return waits
+
+
+def _sleeps(waits: set[asyncio.Future[Any]]) -> bool:
+    return not any(future.done() for future in waits)

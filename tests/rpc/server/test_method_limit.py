@@ -123,6 +123,64 @@ async def test_a_limit_that_cannot_help_ends_after_one_and_a_half_timeouts(seed)
     assert scene.limit.most == inf
 
 
+async def poll_behind_a_lock(scene, *stretches):
+    """Let 30 workers poll for jobs of 1.5 s. Each stretch has the jobs a second, and the time at which it ends."""
+    jobs, lock = asyncio.Queue(), asyncio.Lock()
+
+    async def poll():
+        async with lock:
+            await jobs.get()
+
+    async def worker():
+        await asyncio.sleep(scene.dice.uniform(0, 2))
+        while scene.now < stretches[-1][1]:
+            outcome = await scene.call(poll, 2)
+            await asyncio.sleep(scene.dice.uniform(1, 2) if outcome == "answered" else scene.dice.uniform(0, 0.1))
+
+    async def add_jobs():
+        for rate, until in stretches:
+            while scene.now < until:
+                await asyncio.sleep(scene.dice.uniform(0.5, 1.5) / rate)
+                jobs.put_nowait("job")
+
+    await asyncio.gather(add_jobs(), *(worker() for _ in range(30)))
+
+
+@virtual_time
+async def test_a_limit_that_brings_quick_answers_but_no_more_ends_and_stays_away_for_the_lull(seed):
+    scene = Scene(seed)
+    await poll_behind_a_lock(scene, (17, 8), (5, 80))
+    refusals = [at for at, outcome in scene.ends if outcome == "shed"]
+    assert 0 < refusals[-1] - refusals[0] <= 3
+
+
+@virtual_time
+async def test_an_overload_after_a_failed_limit_gets_a_new_one(seed):
+    scene = Scene(seed)
+    await poll_behind_a_lock(scene, (17, 8), (5, 80))
+    assert scene.outcomes()["shed"] > 0
+    database = Database(scene, 0.75)
+    await scene.arrive(CAPACITY / 2, 85, 90, lambda: scene.call(database.query, 5))
+    await scene.arrive(3 * CAPACITY, 90, 130, lambda: scene.call(database.query, 5))
+    assert scene.outcomes(110, 130)["answered"] > 0.85 * CAPACITY * 20
+
+
+@virtual_time
+async def test_calls_that_queue_for_each_of_their_queries_keep_their_limit(seed):
+    scene = Scene(seed)
+    database = Database(scene, 0.25)
+
+    async def ask_three_times():
+        for _ in range(3):
+            await database.query()
+
+    def one():
+        return scene.call(ask_three_times, 5)
+
+    await asyncio.gather(scene.arrive(CAPACITY / 2, 0, 3, one), scene.arrive(1.5 * CAPACITY, 3, 60, one))
+    assert scene.outcomes(30, 60)["answered"] > 0.85 * CAPACITY * 30
+
+
 @virtual_time
 async def test_a_stray_quick_answer_does_not_prolong_a_limit_that_cannot_help(seed):
     scene = Scene(seed)

@@ -9,11 +9,29 @@ from orbit_lite.rpc.server.method_limit import MethodLimit
 from orbit_lite.rpc.server.wakes import Wakes
 
 
+async def directly(work):
+    await work
+
+
+async def in_a_task(work):
+    await asyncio.create_task(work)
+
+
+async def beside_other_work(work):
+    await asyncio.gather(asyncio.sleep(0), asyncio.Event().wait(), in_a_task(work))
+
+
+async def settle():
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("run", [directly, in_a_task, beside_other_work])
 @pytest.mark.parametrize(
     ("woken", "has_run", "has_had_turn"),
     [([], True, False), ([0], True, True), ([0], False, False), ([1], True, False), ([0, 1], True, False)],
 )
-async def test_a_call_has_had_its_turn_if_it_has_gone_on_while_another_sleeps(woken, has_run, has_had_turn):
+async def test_a_call_has_had_its_turn_if_it_has_gone_on_while_another_sleeps(woken, has_run, has_had_turn, run):
     turns = [asyncio.Event(), asyncio.Event()]
 
     async def handle(turn):
@@ -21,17 +39,35 @@ async def test_a_call_has_had_its_turn_if_it_has_gone_on_while_another_sleeps(wo
         await asyncio.Event().wait()
 
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(handle(turn)) for turn in turns]
-        await asyncio.sleep(0)
+        tasks = [group.create_task(run(handle(turn))) for turn in turns]
+        await settle()
         wakes = Wakes()
         wakes.look(tasks, 1, 0)
         for number in woken:
             turns[number].set()
         if has_run:
-            await asyncio.sleep(0)
+            await settle()
         assert wakes.has_had_turn(tasks[0]) == has_had_turn
         wakes.look(tasks, 1, 1)
         assert wakes.has_had_turn(tasks[0]) == has_had_turn
+        for task in tasks:
+            task.cancel()
+
+
+async def test_a_call_has_not_had_its_turn_if_only_one_of_its_waits_has_ended():
+    news = asyncio.Event()
+
+    async def handle(event):
+        await asyncio.gather(event.wait(), asyncio.Event().wait())
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(handle(event)) for event in (news, asyncio.Event())]
+        await settle()
+        wakes = Wakes()
+        wakes.look(tasks, 1, 0)
+        news.set()
+        await settle()
+        assert not wakes.has_had_turn(tasks[0])
         for task in tasks:
             task.cancel()
 
