@@ -6,7 +6,7 @@ A server asks here before it decodes a large request. The decoders themselves ne
 What counts, in bytes and in JSON alike:
 
 - each value of a message type, also a time or a wrapper. A map's entry counts only as its value;
-- a message that stores its unset fields, as those of betterproto's own classes do, counts as several (`_weight`);
+- a message that stores its unset fields, as those of betterproto's own classes do, counts as several (`weight_of`);
 - in a list of enums, each number that the enum does not name, unless it is from 0 to 127. The others are shared.
 
 Invalid input is counted up to its first fault. The decoder stops there at the latest, and reports the fault.
@@ -20,9 +20,6 @@ from functools import lru_cache
 from itertools import accumulate, islice
 from typing import Any, NamedTuple
 
-import betterproto.lib.google.protobuf as pb
-
-from orbit_lite.codec._json.tables import origin_of, table_of
 from orbit_lite.codec.errors import CodecLimits
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of
 from orbit_lite.codec.scalars import SCALARS
@@ -35,7 +32,6 @@ _HEAVIEST = 32
 _FEW_FIELDS = 1000
 
 _DEPTH = CodecLimits().max_depth
-_FREE_FORMS = (pb.Struct, pb.ListValue, pb.Value, pb.Any)
 
 
 class _Counted(NamedTuple):
@@ -59,7 +55,7 @@ def harmless_size(cls: type, most: int) -> int:
 
 def has_too_many(cls: type, data: bytes, most: int) -> bool:
     """Return whether the encoded message of class `cls` holds more than `most` sub-messages."""
-    starts, heaviest = _starts(cls)
+    starts, heaviest = starts_of(cls)
     if len(data) // 2 * heaviest <= most:
         return False
     weights = _weights(cls, data)
@@ -69,21 +65,14 @@ def has_too_many(cls: type, data: bytes, most: int) -> bool:
     # Each value that counts has one of these bytes. The search for them is a hundred times as fast as the count.
     if (len(data) - len(data.translate(None, starts))) * heaviest <= most:
         return False
-    return _exceeds(weights, most - sum(first))
+    return exceeds(weights, most - sum(first))
 
 
-def json_has_too_many(cls: type, text: bytes, value: object, most: int) -> bool:
-    """Return whether `value`, the parsed JSON `text` for the class `cls`, holds more than `most` sub-messages."""
-    _, heaviest = _starts(cls)
-    values = 1 + sum(map(text.count, (b",", b"[", b"{")))  # each value but the first follows one of these
-    return values * heaviest * 2 > most and _exceeds(_json_weights(cls, value), most)
-
-
-def _exceeds(weights: Iterable[int], most: int) -> bool:
+def exceeds(weights: Iterable[int], most: int) -> bool:
     return any(map(most.__lt__, accumulate(weights)))
 
 
-def _weight(field: FieldPlan) -> int:
+def weight_of(field: FieldPlan) -> int:
     """Return what one value of a field counts, without what it contains."""
     if field.kind in SCALARS:
         return 0
@@ -92,16 +81,13 @@ def _weight(field: FieldPlan) -> int:
     return min(2 + len(field.cls.__dataclass_fields__) // 16, _HEAVIEST)
 
 
-def _is_enum_list(field: FieldPlan) -> bool:
+def is_enum_list(field: FieldPlan) -> bool:
     return field.kind == "enum" and field.label is Label.REPEATED
 
 
-def _unnamed(enum: Any, numbers: Iterable[object]) -> int:
+def count_unnamed(enum: Any, numbers: Iterable[object]) -> int:
     named = enum._value_map_
     return sum(type(number) is int and not 0 <= number < 128 and number not in named for number in numbers)
-
-
-# ---------------------------------------------------------------- bytes
 
 
 @lru_cache(maxsize=4096)
@@ -112,17 +98,17 @@ def _counted(scope: type | FieldPlan) -> dict[int, _Counted]:
     counted = {}
     for field in plan_of(scope).fields:
         tag = tag_of(field.number, GROUP_START if field.delimited else LEN)
-        if _is_enum_list(field):
+        if is_enum_list(field):
             counted[tag] = counted[tag_of(field.number, VARINT)] = _Counted(0, enum=field.cls)
         elif field.kind == "message":
-            counted[tag] = _Counted(_weight(field), field if field.label is Label.MAP else field.cls)
+            counted[tag] = _Counted(weight_of(field), field if field.label is Label.MAP else field.cls)
         elif field.kind not in SCALARS:
             counted[tag] = _Counted(1)
     return counted
 
 
 @lru_cache(maxsize=4096)
-def _starts(cls: type) -> tuple[bytes, int]:
+def starts_of(cls: type) -> tuple[bytes, int]:
     """Return the bytes that can start a value that counts, at any depth of a message, and the most that one counts."""
     starts: set[int] = set()
     heaviest = 1
@@ -176,61 +162,9 @@ def _weights(cls: type, data: bytes) -> Iterator[int]:
             if pos > end:
                 return
             if field.enum is not None:
-                yield _unnamed(field.enum, SCALARS["enum"].unpack(data, start, pos))
+                yield count_unnamed(field.enum, SCALARS["enum"].unpack(data, start, pos))
                 continue
             yield field.weight
             if field.inside is not None and start < pos:
                 outer.append((fields, end))
                 fields, end, pos = _counted(field.inside), pos, start
-
-
-# ---------------------------------------------------------------- JSON
-
-
-@lru_cache(maxsize=4096)
-def _counted_in_json(cls: type) -> dict[str, FieldPlan]:
-    """Return the fields that count, by each name that JSON may give them."""
-    fields = {key: column.field for key, column in table_of(cls).by_key.items()}
-    return {key: field for key, field in fields.items() if field.kind not in SCALARS or _is_enum_list(field)}
-
-
-def _json_weights(root: type, document: object) -> Iterator[int]:
-    """Yield what the values within a message count, at every depth."""
-    left: list[tuple[type, list[object]]] = [(root, [document])]  # messages by their class
-    while left:
-        cls, messages = left.pop()
-        if origin_of(cls) in _FREE_FORMS:
-            yield from _free_weights(cls, messages)
-            continue
-        fields = _counted_in_json(cls)
-        members = (member for message in messages if isinstance(message, dict) for member in message.items())
-        for name, content in members:
-            field = fields.get(name)
-            if field is None:
-                if name.startswith("["):  # an extension
-                    yield from _free_weights(cls, [content])
-                continue
-            items = _children(content) if field.label in (Label.REPEATED, Label.MAP) else [content]
-            if field.kind == "enum":
-                yield _unnamed(field.cls, items)
-                continue
-            yield _weight(field) * len(items)
-            if field.cls is not None:
-                left.append((field.cls, items))
-
-
-def _free_weights(cls: type, values: list[object]) -> Iterator[int]:
-    """Yield what is within JSON of any shape: each value becomes a Value, and a list or an object one message more."""
-    weight = 1 if plan_of(cls).lean else 2
-    left = values.copy()
-    while left:
-        children = _children(left.pop())
-        containers = [child for child in children if isinstance(child, list | dict)]
-        yield weight * (len(children) + len(containers))
-        left += containers
-
-
-def _children(value: object) -> list[object]:
-    if isinstance(value, dict):
-        return list(value.values())
-    return value if isinstance(value, list) else []

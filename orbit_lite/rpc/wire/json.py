@@ -11,13 +11,15 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_lite._base.json_text import compact_writer, parse_json
+from orbit_lite.codec._json.counting import json_has_too_many
 from orbit_lite.codec._json.messages import known_class
 from orbit_lite.codec._json.reader import Reader
 from orbit_lite.codec._json.writer import Writer
+from orbit_lite.codec.counting import harmless_size
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.rpc.wire.errors import ResourceExhausted
 from orbit_lite.rpc.wire.serialization import Coded
-from orbit_lite.rpc.wire.sub_messages import check_json
+from orbit_lite.rpc.wire.sub_messages import most_sub_messages, too_many_sub_messages
 
 #: The files with messages whose JSON is no object.
 _NO_OBJECTS = {
@@ -48,7 +50,7 @@ def _write(message: Any, cls: type) -> bytes:
 def _read(reader: Reader, max_size: int, data: bytes, cls: type) -> object:
     try:
         value = parse_json(data)
-        check_json(cls, max_size, data, value)
+        _check_count(cls, max_size, data, value)
         return reader.read(cls, value)
     except ResourceExhausted:
         raise
@@ -80,3 +82,11 @@ def _check_class(message: object, cls: type) -> None:
 
 def _invalid(cls: type, problem: str) -> GRPCError:
     return GRPCError(Status.INVALID_ARGUMENT, f"the request is not the JSON of {cls.__name__}: {quote(problem)}")
+
+
+def _check_count(cls: type, max_size: int, text: bytes, value: object) -> None:
+    """Raise ResourceExhausted if `value`, the parsed JSON `text` of a request, has too many sub-messages."""
+    most = most_sub_messages(max_size)
+    # In JSON, 3 bytes make two messages: the Value and the ListValue of `[],`.
+    if 2 * len(text) > harmless_size(cls, most) and json_has_too_many(cls, text, value, most):
+        raise too_many_sub_messages(most)

@@ -9,7 +9,7 @@ from typing import Any
 import betterproto
 
 from orbit_lite.codec.binary import checking_decoder_of
-from orbit_lite.codec.counting import harmless_size, has_too_many, json_has_too_many
+from orbit_lite.codec.counting import harmless_size, has_too_many
 from orbit_lite.rpc.wire.errors import ResourceExhausted
 from orbit_lite.rpc.wire.serialization import Coded, decoder
 
@@ -25,28 +25,22 @@ def request_decoder(message_type: Any, max_size: int) -> Callable[[bytes], objec
     """Return a function like that of `decoder`, which also raises ResourceExhausted for too many sub-messages."""
     if isinstance(message_type, Coded) or not issubclass(message_type, betterproto.Message):
         return decoder(message_type)
-    most = _limit(max_size)
+    most = most_sub_messages(max_size)
     return checking_decoder_of(message_type, harmless_size(message_type, most), partial(_check, message_type, most))
 
 
-def check_json(cls: type, max_size: int, text: bytes, value: object) -> None:
-    """Raise ResourceExhausted if `value`, the parsed JSON `text` of a request, has too many sub-messages."""
-    most = _limit(max_size)
-    # In JSON, 3 bytes make two messages: the Value and the ListValue of `[],`.
-    if 2 * len(text) > harmless_size(cls, most) and json_has_too_many(cls, text, value, most):
-        raise _refusal(most)
-
-
-def _limit(max_size: int) -> int:
+def most_sub_messages(max_size: int) -> int:
+    """Return the most sub-messages of a request."""
     return max(max_size // _BYTES_FOR_EACH, _LEAST_LIMIT)
 
 
 def _check(cls: type, most: int, data: bytes) -> None:
     if has_too_many(cls, data, most):
-        raise _refusal(most)
+        raise too_many_sub_messages(most)
 
 
-def _refusal(most: int) -> ResourceExhausted:
+def too_many_sub_messages(most: int) -> ResourceExhausted:
+    """Return the error for a request with more than `most` sub-messages."""
     return ResourceExhausted(
         f"the request has more than the limit of {most} sub-messages (one for each {_BYTES_FOR_EACH} bytes of "
         "max_message_size); split it, or send a stream",

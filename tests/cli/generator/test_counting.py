@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.codec import DecodeError, decode
-from orbit_lite.codec.counting import harmless_size, has_too_many, json_has_too_many
+from orbit_lite.codec._json.counting import json_has_too_many
+from orbit_lite.codec.counting import harmless_size, has_too_many
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.codec.wire import varint
 
