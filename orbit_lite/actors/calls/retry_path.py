@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect
 from collections import Counter
 from collections.abc import Collection, Container, Hashable, Iterable, Sequence
+from math import inf
 from typing import NamedTuple
 
 from orbit_lite.actors.calls.saved_calls import NO_ITEM, SavedCall, digest
@@ -41,6 +42,18 @@ class _Skip(NamedTuple):
     saved: SavedCall
     callee: AddressableReference
     follows_news: bool
+
+
+class _LeftOut:
+    """The saved calls that a retry has not made."""
+
+    def __init__(self, calls: Sequence[tuple[str, SavedCall]]) -> None:
+        self.keys = {key for key, _ in calls}
+        self._first = min((saved.position for _, saved in calls), default=inf)
+
+    def has_item_of(self, saved: SavedCall) -> bool:
+        """Return whether one has named the item of this call. If its own task has named none, any earlier call may."""
+        return self._first < saved.position if saved.item == NO_ITEM else saved.item in self.keys
 
 
 def items_of(tries: Collection[Try], repeated: Container[str] = ()) -> dict[int, str]:
@@ -141,11 +154,8 @@ class RetryPath:
         Args:
             left_out: the key and the value of each saved call that the method has not made.
         """
-        if (skip := self._for_another_item(left_out)) is not None:
-            return (
-                f"its retry may have taken a call of {quote(str(skip.callee))} for one that a failed attempt has made "
-                f"for another item: {_WAY_OUT}. In a loop, pass the item's id to each call that changes an actor"
-            )
+        if objection := self.lasting_objection(left_out):
+            return objection
         if (actor := self._undone(left_out)) is not None:
             return (
                 f"a failed attempt has changed {actor} again, and may have undone a call that its retry has skipped: "
@@ -153,11 +163,20 @@ class RetryPath:
             )
         return ""
 
+    def lasting_objection(self, left_out: Sequence[tuple[str, SavedCall]]) -> str:
+        """Return the objection that a failed attempt must pass on. It may not have reached a later change yet."""
+        if (skip := self._for_another_item(left_out)) is None:
+            return ""
+        return (
+            f"its retry may have taken a call of {quote(str(skip.callee))} for one that a failed attempt has made "
+            f"for another item: {_WAY_OUT}. In a loop, pass the item's id to each call that changes an actor"
+        )
+
     def is_in_doubt(self, left_out: Sequence[tuple[str, SavedCall]]) -> bool:
         """Return whether the path fits a wrong skip, although it also fits most healthy retries."""
         first = min(skip.saved.position for skip in self._skips)
         later = [saved for _, saved in left_out if saved.position > first]
-        if self._made and {key for key, _ in left_out}.intersection(saved.item for saved in self.skipped):
+        if self._made and any(map(_LeftOut(left_out).has_item_of, self.skipped)):
             return True
         return bool(later) and (
             self._has_skipped_after_read
@@ -200,7 +219,7 @@ class RetryPath:
         naming = [saved for saved, key in calls if counts[key] == 1 and key not in self._made]
         positions = [saved.position for saved in naming]
         missed = {saved for _, saved in left_out}
-        missed_keys, latest = {key for key, _ in left_out}, max((saved.position for saved in missed), default=0)
+        gone, latest = _LeftOut(left_out), max((saved.position for saved in missed), default=0)
         has_same_items = missed.isdisjoint(naming)
         for skip in self._skips:
             key, saved, _, follows_news = skip
@@ -208,11 +227,11 @@ class RetryPath:
             index = bisect(positions, saved.position)
             if counts[key] == 1:
                 has_moved_on = follows_news and (latest > saved.position or saved.actor in self._news)
-                is_wrong = goes_on and (has_moved_on or saved.item in missed_keys)
+                is_wrong = goes_on and (has_moved_on or gone.has_item_of(saved))
             elif items[key] == 1 and not _has_between(positions, starts[key], ends[key]):
-                is_wrong = goes_on or key in missed_keys
+                is_wrong = goes_on or key in gone.keys
             elif has_same_items:
-                is_wrong = goes_on and key in missed_keys
+                is_wrong = goes_on and key in gone.keys
             else:  # the next call names the item, unless it is like the one that has named this item
                 follower, opener = naming[index] if index < len(naming) else saved, by_key.get(saved.item, saved)
                 is_wrong = follower in missed and follower.position < ends[key] and follower.method != opener.method

@@ -466,7 +466,7 @@ class _MadeCalls:
                 self.delivery[0],
                 quote(", ".join(sorted(actors))),
             )
-        doubt = self._path.objection(self._earlier.left_out()) if self._path.has_gone_on else ""
+        doubt = self._path.lasting_objection(self._earlier.left_out()) if self._path.has_gone_on else ""
         return self._earlier.news([call for call in calls if call[0] not in repeats], sorted(undone), self._stop, doubt)
 
     def _repeats(self) -> set[str]:
