@@ -6,7 +6,7 @@ expire, too. A queue leaves a longer trace: first quick answers, and then more r
 answers, and mostly expiries. Only this trace cuts the limit. Otherwise a limit rises, or ends.
 
 Calls that queue for the event loop overtake each other at every `await`, so their answers come at any time. But a late
-loop is a sign of its own. With it, half as many expiries suffice, and every late answer counts, except after a hang.
+loop is a sign of its own. With it, every late answer counts, except after a hang.
 
 Workers that poll for jobs wait in a queue, too, when jobs become rare. But their expiries waste nothing, whereas the
 calls of an overload expire after they have got their turn. And if jobs are quick, far fewer polls come than before.
@@ -176,7 +176,7 @@ class MethodLimit:
         if self._late_took < MORE * self._quick_took:  # only the timeouts have become shorter
             return False
         have_grown = self.running > MORE * self._quick_crowd
-        do_expire = self._expiries >= (RUN // 2 if self.is_loop_late else RUN)
+        do_expire = self._expiries >= RUN
         if now < self._ends_at:  # a limit that helps need not wait for both signs
             return have_grown or (do_expire and self._quick_crowd < inf)
         keep_coming = MORE * self.running / self._late_took > self._quick_rate  # by Little's law

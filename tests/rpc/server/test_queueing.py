@@ -104,9 +104,9 @@ def test_of_all_methods_of_a_node_only_calls_of_actors_are_shed() -> None:
 def test_the_loop_counts_as_late_only_while_turn_after_turn_is_late(turn: float, limit: float) -> None:
     watch, loop = QueueWatch(limit), SimpleNamespace(time=lambda: now, call_at=lambda *_, **__: None)
     now, seen = 0.0, []
-    for delay in 5, 0, turn, turn, turn, turn, 0.016:  # an idle loop on Windows can be as late as the last
+    for delay in 5, 0, *[turn] * 9, 0.016:  # an idle loop on Windows can be as late as the last
         watch._arm(loop, now)
         now += 0.1 * limit + delay
         watch._tick(loop)
         seen.append(watch.is_loop_late)
-    assert seen == [False, False, False, False, True, True, False]
+    assert seen == [*[False] * 9, True, True, False]
