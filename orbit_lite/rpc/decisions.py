@@ -122,7 +122,7 @@ def _returns_only_none(function: Callable[..., object]) -> bool:
         if instruction.opname == "RETURN_CONST":
             gives_none.append(instruction.argval is None)
         elif instruction.opname == "RETURN_VALUE":
-            follows_none = previous.opname == "LOAD_CONST" and previous.argval is None
+            follows_none = previous.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT") and previous.argval is None
             gives_none.append(follows_none and not instruction.is_jump_target)
     return bool(gives_none) and all(gives_none)
 

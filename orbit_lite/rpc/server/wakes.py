@@ -15,6 +15,7 @@ from math import inf
 from typing import Any
 
 from orbit_lite._base.runtime.internals import awaited_by, gathered_by
+from orbit_lite._base.runtime.stacks import awaiting_frames
 
 #: The part of a timeout between two looks, and the least seconds, since a look visits all of a server's calls.
 _PAUSE, _LEAST_PAUSE = 0.25, 0.05
@@ -48,7 +49,7 @@ class Wakes:
         if task in self._turned:
             return True
         waits = self._awaited.get(task)
-        if waits is None or _waits_of(task) <= waits:
+        if waits is None or _waits_of(task) <= waits or _waits_for_a_condition(task):
             return False
         while self._sleepers and not _sleeps(self._sleepers[-1]):
             self._sleepers.pop()
@@ -71,6 +72,11 @@ def _waits_of(task: asyncio.Task[Any]) -> set[asyncio.Future[Any]]:
         else:
             waits.add(future)
     return waits
+
+
+def _waits_for_a_condition(task: asyncio.Task[Any]) -> bool:
+    """Since Python 3.13, each waiter of a `Condition` that is cancelled wakes another one, which then waits again."""
+    return any(frame.f_code is asyncio.Condition.wait.__code__ for frame in awaiting_frames(task.get_coro()))
 
 
 def _sleeps(waits: set[asyncio.Future[Any]]) -> bool:
