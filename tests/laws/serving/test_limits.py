@@ -369,6 +369,8 @@ async def test_a_cap_sheds_further_calls_but_no_critical_one(served, caller):
         holders[name] = task
         await served.until(lambda: f"{name} began" in served.events)
 
+    if served.way == "workers" and caller != "native":
+        pytest.skip("each worker has its own cap, and each of these calls may reach another worker")
     holders, critical = {}, {"orbit-critical": "1"}
     url = f"http://127.0.0.1:{served.port}" if caller == "native" else f"grpc-web+http://127.0.0.1:{served.http_port}"
     async with Channel.from_url(url) as channel:

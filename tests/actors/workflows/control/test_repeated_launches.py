@@ -99,10 +99,9 @@ async def test_a_repeat_after_a_deploy_is_compared_by_what_has_not_changed(node)
     def version(times, *names):
         parcel_class = make_dataclass("Parcel", [(name, int, 1) for name in names])
 
-        async def ship(self, parcel, to: str, times: int = times):
+        async def ship(self, parcel: parcel_class, to: str, times: int = times):
             pass
 
-        ship.__annotations__["parcel"] = parcel_class
         return actor("Post")(type("Post", (), {"ship": workflow(ship)})), parcel_class
 
     (old, old_parcel), (new, new_parcel) = version(1, "grams"), version(2, "grams", "pieces")

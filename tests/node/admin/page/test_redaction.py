@@ -6,7 +6,6 @@ import logging
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
-import httpx
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor
@@ -19,6 +18,8 @@ from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember, o
 from orbit_lite.security.signing.tools import can_sign
 from tests import browser
 from tests.node.admin.page.test_application import Node, ask
+
+httpx = pytest.importorskip("httpx")
 
 needs_signing = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
