@@ -24,7 +24,7 @@ from typing import Any
 from benchmarks.actors import commit_side
 from benchmarks.contender import HOST
 from orbit_lite import NodeId, OrbitNode
-from orbit_lite.raft import RaftConfig, store_thread
+from orbit_lite.raft import RaftConfig, replica, store_thread
 
 #: The calls that are counted. Each goes to another actor, and a third of these live on the leader.
 CALLS = 24
@@ -141,11 +141,14 @@ async def count(nodes: list[OrbitNode], call: Callable[[], Awaitable[object]], t
 
 async def main(folder: str, clock: Clock) -> None:
     store_thread._PATIENCE = PATIENCE  # count as on a fast disk, for which the loop waits
+    replica._SLICE = 1000 * PATIENCE  # a member that has used up its slice would rest until a timer fires
     tally = Tally()
     threading.setprofile(tally)
     nodes = await start(folder)
     client = commit_side.Client()
     await client.connect([f"http://{HOST}:{node.port}" for node in nodes], CALLS)
+    for _ in range(CALLS):  # after the many calls of `connect`, a journal waits a moment for as many
+        await client.call()
     clock.stopped_at = clock.time()
     found = await count(nodes, client.call, tally)
     for name, work in {TRANSFER: client.transfer, FIRST: client.first}.items():
