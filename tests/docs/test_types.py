@@ -31,17 +31,20 @@ def allow_without_types(libraries):
 
 
 def save_programs(page):
-    """Save a page's programs as modules. A program whose name is taken gets another."""
+    """Save a page's programs as modules. A program whose name is taken gets another, also in the page's imports."""
     text, _, rest = page.read_text(encoding="utf-8").partition(_ONE_COROUTINE)
     blocks = _BLOCK.findall(text)
     if body := "".join(code for language, _, code in _BLOCK.findall(rest) if language == "python"):
         blocks.append(("python", "", f"async def main() -> None:\n{textwrap.indent(body, '    ')}"))
+    renamed = {}
     for number, (language, name, code) in enumerate(blocks):
         if language == "python":
             module = Path(Path(name).name)
             if not name or (page in ANNOTATED and module.exists()):
-                module = Path(f"{page.parent.name}_{page.stem}_{number}.py")
-            module.write_text(code, "utf-8")
+                module = Path(f"{page.parent.name}_{page.stem}_{number}.py".replace("-", "_"))
+                renamed[Path(name).stem] = module.stem
+            source = re.sub(r"(?m)(?<=^from )\w+(?= import)", lambda found: renamed.get(found[0], found[0]), code)
+            module.write_text(source, "utf-8")
 
 
 def generate_packages(page):
