@@ -23,6 +23,7 @@ import nox
 from runner import (
     BARE,
     FEW_EXAMPLES,
+    FIRST_PYTHON,
     FULL,
     IN_WORKERS,
     LATE_JIT,
@@ -35,7 +36,6 @@ from runner import (
     ROOT,
     SHORT,
     make_pypy,
-    names_tests,
     path_from,
     requirements,
     run_on_pypy,
@@ -57,7 +57,7 @@ def paths(names: str) -> str:
 
 # Tests by their markers, besides those of runner.py.
 GATE = f"(gate or not (slow or {OWN}))"
-ON_NEWEST = f"((quick or (pypy and not same_everywhere)) and {SHORT})"
+ON_OLDEST = f"((quick or (pypy and not same_everywhere)) and {SHORT})"
 
 #: Tests of the network layer, besides its laws. On its wheel, tests/network_layer.py skips those that ask for more.
 NETWORK = paths("""_base/test_deep_json.py _base/test_json_text.py codec converters etcd grpcio http2 model raft rpc
@@ -133,6 +133,8 @@ SUITES = {
     "explore": Suite(FULL, [f"-m '{SHORT}'"], env=FRESH_SEED),
     "rotations": Suite(BARE, ["tests/security/test_rotation.py"], "pytest -s", {"ROTATIONS": "1000"}),
 }
+#: Earlier releases and some event loops do not run on the newest CPython.
+NEED_OLDEST = ("upgrade", "loops")
 ON_PYPY = {
     "pypy_short": [f"-m '{SHORT} and not same_everywhere' {FIRST_ON_PYPY}"],
     "pypy_full": [f"--files-with=pypy -m 'pypy and not {OWN}'"],
@@ -168,7 +170,7 @@ def variants(*names: str) -> list[nox.param]:
 
 
 @nox.session
-@nox.parametrize("name", variants(*SUITES))
+@nox.parametrize("name", variants(*(name for name in SUITES if name not in NEED_OLDEST)))
 def suite(session: nox.Session, name: str) -> None:
     """Run a part of the tests, or repeat tests under other conditions."""
     session.install(*requirements(SUITES[name].packages))
@@ -176,6 +178,13 @@ def suite(session: nox.Session, name: str) -> None:
         install_from_npm(session, "js", "grpc-js")
     session.env.update(SUITES[name].env)
     run_tests(session, *SUITES[name].selections, command=SUITES[name].command)
+
+
+@nox.session(python=PYTHONS[0])
+@nox.parametrize("name", variants(*NEED_OLDEST))
+def suite_on_oldest(session: nox.Session, name: str) -> None:
+    """Run a part of the tests that needs an older CPython."""
+    suite(session, name)
 
 
 @nox.session
@@ -188,31 +197,38 @@ def script(session: nox.Session, name: str) -> None:
         session.run(*shlex.split(command.format(shlex.join(session.posargs))), env={"NO_MKDOCS_2_WARNING": "1"})
 
 
-@nox.session(python=PYTHONS[-1])
-@nox.parametrize("name", variants("newest", "newest_short"))
+@nox.session(python=PYTHONS[0])
+@nox.parametrize("name", variants("oldest", "oldest_short"))
 def cpython(session: nox.Session, name: str) -> None:
-    """Repeat tests on the newest CPython, and with Django 6."""
-    session.install(*requirements(FULL if name == "newest" else PEERS))
-    session.env.update(FEW_EXAMPLES, ORBIT_FIRST_PYTHON=sys.executable)
-    if name == "newest":
-        subclassed = [text for text in DEPENDENCIES + EXTRAS["postgres"] if text.startswith(("pg8000", "uvicorn"))]
-        session.install("--upgrade", *subclassed, env=UNLOCKED, silent=False)
-        command, with_django6 = IN_WORKERS, "--files-with=django6 -m django6"
+    """Repeat tests on the oldest CPython, and with its Django."""
+    session.install(*requirements(FULL if name == "oldest" else PEERS))
+    session.env.update(FEW_EXAMPLES)
+    if name == "oldest":
         selections = [
-            f"--files-with=quick,pypy -m '{ON_NEWEST}'",
-            f"-m '{SHORT} and not {ON_NEWEST}' {BY_VERSION}",
-            # they use the subclasses
-            f"-m 'not ({ON_NEWEST} or {OWN})' tests/node/admin/page tests/actors/store/postgres",
-            f"--eager-tasks -m '{SHORT} and not hypothesis' {MIXED_TASKS}",
+            f"--files-with=quick,pypy -m '{ON_OLDEST}'",
+            f"-m '{SHORT} and not {ON_OLDEST}' {BY_VERSION}",
+            "--files-with=django -m 'django and not upgrade'",
         ]
+        run_tests(session, *selections)
     else:
-        command = "pytest"
-        with_django6 = "tests/django -m 'django6 and not (server or upgrade)' -k 'not checks_inside_the_project'"
-        selections = [f"-m '{SHORT}' tests/actors/values tests/actors/workflows/replay"]
-    run_tests(session, *selections, command=command, is_whole=False)
-    if not names_tests(session):
-        session.install("django>=6,<7", env=UNLOCKED)  # the locked Django must also run on Python 3.11
-        run_tests(session, with_django6, command=command, is_whole=False)
+        with_django = "tests/django -m 'django and not (server or upgrade)' -k 'not checks_inside_the_project'"
+        of_values = f"-m '{SHORT}' tests/actors/values tests/actors/workflows/replay"
+        run_tests(session, of_values, with_django, command="pytest")
+
+
+@nox.session(python=PYTHONS[-1], tags=["newest"])
+def newest(session: nox.Session) -> None:
+    """Repeat tests with eager tasks, and with the newest versions of the libraries whose insides we subclass."""
+    session.install(*requirements(FULL))
+    subclassed = [text for text in DEPENDENCIES + EXTRAS["postgres"] if text.startswith(("pg8000", "uvicorn"))]
+    session.install("--upgrade", *subclassed, env=UNLOCKED, silent=False)
+    session.env.update({**FEW_EXAMPLES, **FIRST_PYTHON})
+    run_tests(
+        session,
+        f"-m 'not {OWN}' tests/node/admin/page tests/actors/store/postgres tests/actors/workflows/test_pythons.py",
+        f"--eager-tasks -m '{SHORT} and not hypothesis' {MIXED_TASKS}",
+        "--files-with=django -m 'django and upgrade'",
+    )
 
 
 @nox.session(python=False)  # nox would look for the interpreter before this session can provide it

@@ -26,21 +26,28 @@ from_conda_forge() {
     micromamba create --yes --override-channels --channel conda-forge --prefix "$@" </dev/null >/dev/null
 }
 
-newest=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | tail -n 1)
-tools=$PWD/.cache/tools-$newest
-export PATH=$PATH:$tools/bin
+claimed=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml)
+oldest=${claimed%%$'\n'*} newest=${claimed##*$'\n'}
+tools=$PWD/.cache/tools
+export PATH=$PATH:$tools/actionlint/bin:$tools/python$newest/bin:$tools/python$oldest/bin
 optimized=$PWD/.cache/python-optimized
 tmp_on_disk=${TMPDIR:-/tmp}
 
-install_pythons() {
-    # The newest CPython that pyproject.toml claims, and actionlint, come from conda-forge unless PATH has them.
-    if ! { "python$newest" -V && actionlint -version; } >/dev/null 2>&1; then
-        if ! command -v micromamba >/dev/null; then
-            echo "$0: put python$newest and actionlint on PATH, or micromamba, which then installs them" >&2
-            exit 1
-        fi
-        from_conda_forge "$tools" "python=$newest.*=*_cp${newest/./}" actionlint
+# need PROGRAM PACKAGE: install it from conda-forge, unless PATH has it.
+need() {
+    ! "$1" --version >/dev/null 2>&1 || return 0
+    if ! command -v micromamba >/dev/null; then
+        echo "$0: put $1 on PATH, or micromamba, which then installs it" >&2
+        exit 1
     fi
+    from_conda_forge "$tools/$1" "$2"
+}
+
+install_pythons() {
+    need actionlint actionlint
+    for version in "$oldest" "$newest"; do
+        need "python$version" "python=$version.*"
+    done
     # pyenv builds Python without optimizations, which costs a tenth of the time.
     unoptimized=$(python3 -c 'import sysconfig as s
 print("" if "--enable-optimizations" in s.get_config_var("CONFIG_ARGS") else s.get_python_version())') || unoptimized=

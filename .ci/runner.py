@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -29,6 +30,8 @@ QUICK = f"(quick and {SHORT})"
 BARE, PEERS, FULL = ".[testing] test", ".[testing] test peers", ".[testing,generate] test peers"
 IN_WORKERS = "pytest -n auto --dist worksteal"
 FEW_EXAMPLES = {"HYPOTHESIS_PROFILE": "quick"}  # the gate has had all examples
+#: The Python that begins the runs which another one must finish.
+FIRST_PYTHON = {"ORBIT_FIRST_PYTHON": shutil.which(f"python{PYTHONS[0]}") or sys.executable}
 #: Ten times PyPy's thresholds: most code of a test ends before compiling it pays.
 LATE_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 
@@ -87,7 +90,7 @@ def run_on_pypy(session: nox.Session, python: str, ours: Sequence[str], *selecti
     has_uv, uv, _ = find_uv()
     installer = (uv, "pip", "install", "--python", python) if has_uv else (python, "-m", "pip", "install")
     session.run(*installer, "-q", *ours, *requirements("test django"))
-    session.env["ORBIT_FIRST_PYTHON"] = sys.executable
+    session.env.update(FIRST_PYTHON)
     # One process, so one compiler to warm up. -P: import the installed package. Rewriting assertions would take long.
     command = f"{shlex.quote(python)} --jit {jit} -P -m pytest --assert=plain --showlocals"
     run_tests(session, *selections, command=command)

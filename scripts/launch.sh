@@ -20,7 +20,7 @@ find_python() {
         is_fit "$PYTHON" && printf '%s\n' "$PYTHON"
         return
     fi
-    for candidate in python3.11 python3 python3.12 python3.13 python3.14 python3.15 python; do
+    for candidate in python3 python3.15 python3.14 python3.13 python3.12 python3.11 python; do
         is_fit "$candidate" && echo "$candidate" && return
     done
     command -v uv >/dev/null && uv run --no-project --python ">=3.$minor" python -c 'import sys; print(sys.executable)'

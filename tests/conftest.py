@@ -64,7 +64,7 @@ settings.load_profile(_PROFILE)
 
 _TESTS = Path(__file__).parent
 #: The markers that the sessions of nox give to `--files-with`.
-_SESSION_MARKERS = {"quick", "upgrade", "pypy", "systems", "django6"}
+_SESSION_MARKERS = {"quick", "upgrade", "pypy", "systems", "django"}
 
 #: Only fuzzing has this limit, although one command line may start other checks beside it.
 _FUZZ_SECONDS = os.environ.get("FUZZ_SECONDS") if _PROFILE == "thorough" else None

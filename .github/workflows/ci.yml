@@ -30,6 +30,7 @@ jobs:
           python-version: |
             pypy3.11
             3.11
+            3.15
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -50,6 +51,7 @@ jobs:
           python-version: |
             pypy3.11
             3.11
+            3.15
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -65,10 +67,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: ./scripts/demo --no-keep
       - run: ./scripts/test
-      - run: ./scripts/test -s tests-3.13 -- --files-with=systems -m systems
+      - run: ./scripts/test -s tests-3.15 -- --files-with=systems -m systems
 
   windows:
     runs-on: windows-2025
@@ -82,7 +84,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: .\scripts\demo.cmd --no-keep
       - run: .\scripts\test.cmd
-      - run: .\scripts\test.cmd -s tests-3.13 -- --files-with=systems -m systems
+      - run: .\scripts\test.cmd -s tests-3.15 -- --files-with=systems -m systems

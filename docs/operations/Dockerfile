@@ -1,5 +1,5 @@
 # Build it in the main folder: docker build -f docs/operations/Dockerfile -t orbit-lite .
-FROM python:3.13-alpine AS build
+FROM python:3.15-alpine AS build
 WORKDIR /src
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY orbit_lite orbit_lite
@@ -7,7 +7,7 @@ COPY gen gen
 COPY schema schema
 RUN python -m venv /opt/orbit && /opt/orbit/bin/pip install --no-cache-dir ".[postgres]"
 
-FROM python:3.13-alpine
+FROM python:3.15-alpine
 # The founder of a cluster signs certificates with openssl. Any version does.
 # hadolint ignore=DL3018
 RUN apk add --no-cache openssl \

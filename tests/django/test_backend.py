@@ -7,7 +7,7 @@ import pytest
 from tests import needs
 from tests.django.commands import in_project, outcomes, python, run_checks
 
-pytestmark = [pytest.mark.django6, pytest.mark.slow, needs.any_django_tasks]
+pytestmark = [pytest.mark.django, pytest.mark.slow, needs.any_django_tasks]
 
 
 @pytest.mark.pypy

@@ -8,7 +8,7 @@ import pytest
 from tests import needs
 from tests.django.commands import in_project, outcomes, python, text_of
 
-pytestmark = [pytest.mark.django6, pytest.mark.slow, pytest.mark.timeout(400), needs.any_django_tasks]
+pytestmark = [pytest.mark.django, pytest.mark.slow, pytest.mark.timeout(400), needs.any_django_tasks]
 
 SETTINGS = """
 from store.settings import *

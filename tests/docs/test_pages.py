@@ -94,7 +94,7 @@ NEEDS = {
     "from prometheus_client": "prometheus_client",
 }
 MARKS = {
-    "django-tasks.md": [pytest.mark.django6, needs.django_tasks],
+    "django-tasks.md": [pytest.mark.django, needs.django_tasks],
 }
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

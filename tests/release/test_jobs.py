@@ -76,7 +76,7 @@ async def test_a_replica_and_its_client_keep_their_secrets(files, database_url):
         assert (await client.actor(Account, "ann").show()).balance == 0
 
 
-@pytest.mark.django6
+@pytest.mark.django
 @needs.django_tasks
 def test_djangos_tasks_go_on_and_keep_their_results(files):
     program = "import asyncio, releases.website; asyncio.run(releases.website.finish())"

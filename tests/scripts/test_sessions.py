@@ -110,7 +110,7 @@ def run_ci(folder, *command, failing="nothing"):
 
 
 @needs_bash
-@pytest.mark.parametrize("failing", ["default", "pypy_short", "short", "newest_short"])
+@pytest.mark.parametrize("failing", ["default", "pypy_short", "short", "oldest_short"])
 def test_the_gate_fails_with_any_session_and_shows_its_output(tmp_path, failing):
     status, shown = run_ci(tmp_path, ".ci/run", failing=failing)
     assert status == 1

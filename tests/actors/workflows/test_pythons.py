@@ -1,6 +1,6 @@
 """Runs that another Python has begun, with another hash seed, end as they would have there.
 
-ORBIT_FIRST_PYTHON names that Python: nox gives its own, which is 3.11 in CI. It runs this file as a program.
+ORBIT_FIRST_PYTHON names that Python: nox gives the oldest CPython. It runs this file as a program.
 """
 
 import asyncio
