@@ -10,7 +10,7 @@ To observe every step of every handler would slow all calls down. So this looks 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from math import inf
 from typing import Any
 
@@ -56,9 +56,8 @@ class Wakes:
         return bool(self._sleepers)
 
 
-def _waits_of(task: asyncio.Task[Any]) -> set[asyncio.Future[Any]]:
-    """Return what a task waits for in the end, through other tasks and `gather`. A ready task stands for itself."""
-    waits: set[asyncio.Future[Any]] = set()
+def _follow(task: asyncio.Task[Any]) -> Iterator[tuple[asyncio.Future[Any], bool]]:
+    """Yield a task and all that it waits for, through other tasks and `gather`, each with whether it is an end."""
     seen: set[asyncio.Future[Any]] = set()  # tasks may wait for each other
     todo: list[asyncio.Future[Any]] = [task]
     while todo:
@@ -66,17 +65,23 @@ def _waits_of(task: asyncio.Task[Any]) -> set[asyncio.Future[Any]]:
             continue
         seen.add(future)
         if isinstance(future, asyncio.Task) and (awaited := awaited_by(future)) is not None:
-            todo.append(awaited)
-        elif children := [child for child in gathered_by(future) if not child.done()]:
-            todo += children
+            further = [awaited]
         else:
-            waits.add(future)
-    return waits
+            further = [child for child in gathered_by(future) if not child.done()]
+        todo += further
+        yield future, not further
+
+
+def _waits_of(task: asyncio.Task[Any]) -> set[asyncio.Future[Any]]:
+    """Return what a task waits for in the end. A ready task stands for itself."""
+    return {future for future, is_end in _follow(task) if is_end}
 
 
 def _waits_for_a_condition(task: asyncio.Task[Any]) -> bool:
-    """Since Python 3.13, each waiter of a `Condition` that is cancelled wakes another one, which then waits again."""
-    return any(frame.f_code is asyncio.Condition.wait.__code__ for frame in awaiting_frames(task.get_coro()))
+    """Since Python 3.13, a cancelled waiter of a `Condition` wakes another waiter, which then waits again."""
+    coroutines = (future.get_coro() for future, _ in _follow(task) if isinstance(future, asyncio.Task))
+    frames = (frame for coroutine in coroutines for frame in awaiting_frames(coroutine))
+    return any(frame.f_code is asyncio.Condition.wait.__code__ for frame in frames)
 
 
 def _sleeps(waits: set[asyncio.Future[Any]]) -> bool:

@@ -54,6 +54,27 @@ async def test_a_call_has_had_its_turn_if_it_has_gone_on_while_another_sleeps(wo
             task.cancel()
 
 
+@pytest.mark.parametrize("run", [directly, in_a_task, beside_other_work])
+async def test_a_call_has_not_had_its_turn_if_it_waits_for_a_condition_again(run):
+    changed = asyncio.Condition()
+
+    async def handle():
+        async with changed:
+            await changed.wait_for(lambda: False)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(run(handle())) for _ in range(2)]
+        await settle()
+        wakes = Wakes()
+        wakes.look(tasks, 1, 0)
+        async with changed:
+            changed.notify()
+        await settle()
+        assert not wakes.has_had_turn(tasks[0])
+        for task in tasks:
+            task.cancel()
+
+
 async def test_a_call_has_not_had_its_turn_if_only_one_of_its_waits_has_ended():
     news = asyncio.Event()
 
