@@ -56,7 +56,7 @@ def java():
     subprocess.run(["mvn", "--batch-mode", "--quiet", "dependency:copy-dependencies", *options], cwd=built, check=True)
     for program in ("protoc", "protoc-gen-grpc-java"):
         (built / f"{program}-{system}-{processor}.exe").rename(built / program).chmod(0o755)
-    subprocess.run(["javac", "-nowarn", "-cp", "*", "Peer.java"], cwd=built, check=True)
+    subprocess.run(["javac", "--release", "25", "-nowarn", "-cp", "*", "Peer.java"], cwd=built, check=True)
     return Peer(["java", "-XX:TieredStopAtLevel=1", "-cp", f"{built}{os.pathsep}{built}/*", "Peer"], built)
 
 

@@ -4,16 +4,37 @@
   <groupId>test</groupId>
   <artifactId>peer</artifactId>
   <version>0</version>
+  <!-- grpc-interop-testing has only the cases. It runs on these versions of gRPC and protobuf, not on its own. -->
+  <dependencyManagement>
+    <dependencies>
+      <dependency>
+        <groupId>io.grpc</groupId>
+        <artifactId>grpc-bom</artifactId>
+        <version>1.86.0</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+      <dependency>
+        <groupId>com.google.protobuf</groupId>
+        <artifactId>protobuf-bom</artifactId>
+        <version>4.37.1</version>
+        <type>pom</type>
+        <scope>import</scope>
+      </dependency>
+    </dependencies>
+  </dependencyManagement>
   <dependencies>
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>grpc-interop-testing</artifactId>
       <version>1.79.0</version>
-      <!-- Nothing that looks for a cloud or reports to one, and only one runtime of protobuf. -->
+      <!-- Nothing that looks for a cloud or reports to one, no OkHttp, and only one runtime of protobuf. -->
       <exclusions>
         <exclusion><groupId>io.grpc</groupId><artifactId>grpc-alts</artifactId></exclusion>
+        <exclusion><groupId>io.grpc</groupId><artifactId>grpc-census</artifactId></exclusion>
         <exclusion><groupId>io.grpc</groupId><artifactId>grpc-gcp-csm-observability</artifactId></exclusion>
         <exclusion><groupId>io.grpc</groupId><artifactId>grpc-googleapis</artifactId></exclusion>
+        <exclusion><groupId>io.grpc</groupId><artifactId>grpc-okhttp</artifactId></exclusion>
         <exclusion><groupId>io.grpc</groupId><artifactId>grpc-rls</artifactId></exclusion>
         <exclusion><groupId>io.grpc</groupId><artifactId>grpc-xds</artifactId></exclusion>
         <exclusion><groupId>io.opencensus</groupId><artifactId>opencensus-impl</artifactId></exclusion>
@@ -23,19 +44,18 @@
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>grpc-netty-shaded</artifactId>
-      <version>1.79.0</version>
     </dependency>
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>protoc-gen-grpc-java</artifactId>
-      <version>1.79.0</version>
+      <version>1.86.0</version>
       <classifier>${platform}</classifier>
       <type>exe</type>
     </dependency>
     <dependency>
       <groupId>com.google.protobuf</groupId>
       <artifactId>protoc</artifactId>
-      <version>3.25.8</version>
+      <version>4.37.1</version>
       <classifier>${platform}</classifier>
       <type>exe</type>
     </dependency>
@@ -44,7 +64,7 @@
     <plugins>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>
