@@ -32,7 +32,8 @@ def _read_rule(value: object) -> Rule:
     lists = {name: words(value[name], _RULES) for name in _LISTS if name in value}
     try:
         sets = {name: frozenset(map(Role, listed) if name == "roles" else listed) for name, listed in lists.items()}
-        return Rule(**value | sets)
+        fields: dict[str, Any] = value | sets
+        return Rule(**fields)
     except ValueError as error:
         raise ValueError(f"{_RULES}; {error}") from error
 

@@ -137,7 +137,7 @@ def start_child_arguments(child: ChildRun, parent: Parent, arguments: str, retry
     """Encode a parent's request to start or retry a child run, as the arguments of the system method WORKFLOW."""
     form: list[Any] = ["child", child.method, child.id, arguments, [*parent], False if retry is None else str(retry)]
     if child.placement:
-        return [*form, child.key, child.placement]
+        return [*form, child.key, cast(Json, child.placement)]
     return [*form, child.key] if child.key else form
 
 

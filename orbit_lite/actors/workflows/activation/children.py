@@ -129,10 +129,9 @@ def view_in(value: str) -> RunView:
 
     `value` is the signal's value, as `end_signal` has encoded it.
     """
-    view: RunView
     view, end = json.JSONDecoder().raw_decode(value)
     view["result"] += value[end:]
-    return view
+    return cast(RunView, view)
 
 
 # ---------------------------------------------------------------- reading the children's rows

@@ -175,7 +175,8 @@ class ColdCalls:
         """
         actor = call.reference
         if actor in self._launches:
-            return await _attempt(call, asyncio.shield(self._launches[actor]))
+            await _attempt(call, asyncio.shield(self._launches[actor]))
+            return None
         ended = self._launches[actor] = asyncio.get_running_loop().create_future()
         try:
             launch = await _attempt(call, self._prepare(call, actor_type, workflow))

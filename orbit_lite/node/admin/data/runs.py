@@ -253,7 +253,8 @@ class Runs(lite.RunsBase):
     async def list_queues(self, list_queues_request: lite.ListQueuesRequest) -> lite.ListQueuesResponse:
         self._check_caller("see queues")
         note = {} if QUEUE_TYPE in self._hosted_types() else {"limits": "no node has a queue, so these figures are old"}
-        queues = [lite.RunQueue(**one | note) for one in await self.queues()]
+        rows: list[dict[str, Any]] = [one | note for one in await self.queues()]
+        queues = [lite.RunQueue(**row) for row in rows]
         holders = await gather(*(holder_types(self._records, queue.name) for queue in queues))
         for queue, types in zip(queues, holders, strict=True):
             queue.missing_types = self._missing.among(types)

@@ -181,7 +181,7 @@ class _Walk:
         if base is dict:
             entries = list(dict.items(value))
         else:
-            entries = [(member,) for member in list(base.__iter__(value))]  # type: ignore[misc]
+            entries = [(member,) for member in list(base.__iter__(value))]
         sorter = _Walk(self._opaque, _MAX_SORT_VALUES, opens_sets=False, with_generated=self._with_generated)
         entries.sort(key=lambda entry: sorter.text_of([entry[0]]))
         return text, _unnamed(part for entry in entries for part in entry)

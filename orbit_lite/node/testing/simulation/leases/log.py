@@ -183,7 +183,8 @@ class Log:
             try:
                 if (leader := self.core.leader) is None or leader == self.node_id:
                     return self.append(command)
-                return await self.ask(RAFT, leader, lambda at: at.log.append(command))
+                appended: tuple[int, int] = await self.ask(RAFT, leader, lambda at: at.log.append(command))
+                return appended
             except (NotLeader, ProposalDropped):
                 await asyncio.sleep(_PAUSE)
             except OrbitError as error:

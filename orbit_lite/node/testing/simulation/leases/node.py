@@ -92,7 +92,8 @@ class Node:
 
     async def _ask_witness(self, witness: NodeId, request: Renew | Testify) -> Answer:
         self._cluster.promises.asks(self)
-        return await self.log.ask(LEASES, witness, lambda node: node.witness(request))
+        answer: Answer = await self.log.ask(LEASES, witness, lambda node: node.witness(request))
+        return answer
 
     def witness(self, request: Renew | Testify) -> Answer:
         if self.is_old:
