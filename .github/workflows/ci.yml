@@ -36,7 +36,7 @@ jobs:
           init-shell: none
       - run: .ci/run
 
-  # At night, for a release, and on demand. The runner's image has Rust, Go, Java and Maven.
+  # At night, for a release, and on demand.
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -55,6 +55,18 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: tests/interop/toolchains/go/go.mod
+          cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "26"
+      - run: rustup update stable
       - run: .ci/full
 
   # The two commands of the README, as a newcomer types them.
