@@ -1,0 +1,36 @@
+"""How much a server reads from a connection at once."""
+
+from grpclib.const import Cardinality, Handler
+
+from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc.link.ready_queue import ReadyQueue
+
+#: PyPy keeps larger objects outside of its nursery, where they pile up as garbage.
+LARGE_ON_PYPY = 132 * 1024
+
+
+class Echo:
+    connection = None
+
+    async def echo(self, call):
+        self.connection = call.stream.connection
+        await call.send_message(await call.recv_message())
+
+    def __mapping__(self):
+        return {"/test.Echo/Echo": Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes)}
+
+
+async def test_only_an_overloaded_server_reads_in_small_pieces():
+    echo, large = Echo(), bytes(range(256)) * 4000
+    async with Server([echo]) as server:
+        await server.start("127.0.0.1", 0)
+        async with Channel("127.0.0.1", server.port) as channel:
+            await channel.unary_unary("/test.Echo/Echo", large, bytes)
+            connection, quota = echo.connection, echo.connection.settings.quota
+
+            quota.shorten(ReadyQueue())
+            assert len(connection.get_buffer(-1)) < LARGE_ON_PYPY
+            assert await channel.unary_unary("/test.Echo/Echo", large, bytes) == large
+
+            quota.restore()
+            assert len(connection.get_buffer(-1)) > 256 * 1024
