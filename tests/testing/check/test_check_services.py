@@ -66,7 +66,7 @@ def carts(tmp_path_factory):
     generate("carts", folder)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(folder)
-        return runpy.run_path(str(HERE / "carts.py"))
+        return runpy.run_path(str(HERE / "carts.py"), run_name="__main__")  # else 3.15 warns in tracebacks
 
 
 async def finding_of(services, **options):

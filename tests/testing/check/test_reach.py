@@ -28,7 +28,7 @@ def api(tmp_path_factory):
     generate("library", folder)
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(folder)
-        names = runpy.run_path(str(HERE / "library.py"))
+        names = runpy.run_path(str(HERE / "library.py"), run_name="__main__")  # else 3.15 warns in tracebacks
     return SimpleNamespace(**vars(importlib.import_module("library_proto.library")) | names)
 
 
