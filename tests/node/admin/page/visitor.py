@@ -60,7 +60,10 @@ class Visitor:
             const target = {found};
             target.scrollIntoView({{ block: "center" }});
             window.hasHit = false;
-            target.addEventListener("click", () => {{ hasHit = true; }}, {{ once: true }});
+            addEventListener("click", event => {{  // a click that misses must do nothing else
+                hasHit = target.contains(event.target);
+                if (!hasHit) {{ event.preventDefault(); event.stopPropagation(); }}
+            }}, {{ once: true, capture: true }});
             const box = target.getBoundingClientRect();
             return {{ x: box.x + box.width / 2, y: box.y + box.height / 2 }};
         }})()"""
