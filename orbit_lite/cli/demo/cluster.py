@@ -62,6 +62,7 @@ class NodeProcess:
         self._settings = dict(settings or {})
         self._port = "0"
         self._process: asyncio.subprocess.Process | None = None
+        self._reading = asyncio.Lock()  # its output allows one reader at a time
 
     @property
     def is_running(self) -> bool:
@@ -88,7 +89,7 @@ class NodeProcess:
         self.was_killed = False
         stdout = process.stdout
         try:
-            async with asyncio.timeout(_START_LIMIT):
+            async with asyncio.timeout(_START_LIMIT), self._reading:
                 ready = b"" if stdout is None else await stdout.readline()
                 if not ready:
                     await process.wait()
@@ -122,6 +123,9 @@ class NodeProcess:
             with suppress(ProcessLookupError):  # it has just ended by itself
                 self._process.kill()
             await self._process.wait()
+            if (stdout := self._process.stdout) is not None:
+                async with self._reading:
+                    await stdout.read()  # its shards keep the pipe open until they have ended, too
 
     async def stop(self) -> None:
         """End the process by SIGTERM, and by SIGKILL if that takes too long."""

@@ -47,3 +47,12 @@ async def test_work_ends_when_a_node_ends_that_the_demo_did_not_kill(program: Pr
     with pytest.raises(ClusterError, match="node-1 was ended by SIGKILL"):
         async with Cluster(1, "bank", tmp_path):
             pytest.fail("it ends while the demo waits for a leader")
+
+
+async def test_a_killed_node_has_ended_only_with_its_shards(program: Program, tmp_path: Path) -> None:
+    ended, node = tmp_path / "ended", NodeProcess("node-1", tmp_path)
+    shard = f"while kill -0 $$; do sleep 0.05; done; sleep 0.2; touch '{ended}'"
+    program(f"""({shard}) &\necho '{{"url": "", "pid": 1, "port": 1}}'\nexec sleep 600""")
+    await node.start()
+    await node.kill()
+    assert ended.exists()
