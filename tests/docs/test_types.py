@@ -78,7 +78,8 @@ def test_the_programs_of_readme_and_on_the_network_layer_pass(checker):
         generate_packages(page)
         save_programs(page)
     Path("src/myshop").rename("myshop")  # as if it were installed
-    allow_without_types("django.*,grpc,grpc_health.*,nest_asyncio")
+    Path("nest_asyncio.pyi").write_text("def apply() -> None: ...\n", "utf-8")  # it is not for newer Pythons
+    allow_without_types("django.*,grpc,grpc_health.*")
     assert_accepted(checker)
 
 

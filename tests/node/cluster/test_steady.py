@@ -15,6 +15,7 @@ from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.raft import RaftConfig, proposals
 from orbit_lite.storage import database
+from orbit_lite.telemetry.metrics import Histogram
 
 ACTORS = 10
 
@@ -40,7 +41,8 @@ def references(*roots: object) -> int:
         found = waiting.pop()
         count += 1
         is_shared = isinstance(found, type | FunctionType | MethodType | ModuleType | asyncio.AbstractEventLoop)
-        if id(found) not in seen and not is_shared and not asyncio.isfuture(found):
+        is_batch = isinstance(found, Histogram)  # it keeps some hundred values before it counts them
+        if id(found) not in seen and not (is_shared or is_batch or asyncio.isfuture(found)):
             seen.add(id(found))
             waiting += gc.get_referents(found)
     return count
