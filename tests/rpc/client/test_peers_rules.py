@@ -217,6 +217,8 @@ def test_a_url_may_encode_the_sign_before_an_interfaces_name(text, host):
 async def test_a_lookup_keeps_the_interface(monkeypatch):
     found = [(socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("fe80::1", 1, 0, scope)) for scope in (3, 251)]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    loop = asyncio.get_running_loop()  # uvloop has a resolver of its own
+    monkeypatch.setattr(loop, "getaddrinfo", lambda *_, **__: asyncio.sleep(0, found))
     by_name = [address.url for address in await look_up(Endpoint("printer.local", 1))]
     assert [endpoint.host for endpoint in by_name] == ["fe80::1%3", "fe80::1%251"]
     assert [Endpoint.parse(endpoint.url) for endpoint in by_name] == by_name
