@@ -52,14 +52,21 @@ def their_method() -> Any:
     )
 
 
-def their_application() -> Any:
-    async def echo(request: object, context: object) -> object:
+class TheirEcho:
+    async def call(self, request: object, context: object) -> object:
         return request
 
-    server = import_module("connectrpc.server")
-    application = type("Echo", (server.ConnectASGIApplication,), {"path": "/bench.Echo"})
-    endpoints = {PATH: server.Endpoint.unary(their_method(), echo)}
-    return application(service=None, endpoints=lambda _: endpoints, compressions=())
+
+def their_application() -> Any:
+    """Describe the service as connectrpc's generated code would."""
+    protos = import_module("protobuf.wkt.google.protobuf.descriptor_pb")
+    kind = ".google.protobuf.Method"
+    method = protos.MethodDescriptorProto(name="Call", input_type=kind, output_type=kind)
+    service = protos.ServiceDescriptorProto(name="Echo", method=[method])
+    api = import_module("protobuf.wkt.google.protobuf.api_pb").desc()
+    file = protos.FileDescriptorProto(name="bench.proto", package="bench", dependency=[api.name], service=[service])
+    [desc] = import_module("protobuf._codegen").file_desc(file.to_binary(), [api], {}).services
+    return import_module("connectrpc.server").ConnectASGIApplication(service=TheirEcho(), desc=desc, compressions=())
 
 
 async def start(library: str) -> int:
