@@ -455,6 +455,7 @@ async def test_scheduled_calls_and_runs_wait_through_restarts_until_they_are_res
 @pytest.mark.parametrize("verb", [["restore"], ["raft", "restore", "--node-id", "one", "--cluster-id", "new"]])
 async def test_a_restored_cluster_is_paused_unless_the_operator_says_otherwise(command, verb):
     async with node("old") as old:
+        await old.actor(Account, "ann").credit(7)  # the log of a node that has only just started has nothing to pause
         await command("backup", "backup", at=old)
     assert (await command(*verb, "backup", "--data-dir", "usual", "--json")).document["paused"]
     assert not (await command(*verb, "backup", "--data-dir", "eager", "--no-paused", "--json")).document["paused"]
