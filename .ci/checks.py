@@ -133,7 +133,7 @@ SUITES = {
     "explore": Suite(FULL, [f"-m '{SHORT}'"], env=FRESH_SEED),
     "rotations": Suite(BARE, ["tests/security/test_rotation.py"], "pytest -s", {"ROTATIONS": "1000"}),
 }
-#: Earlier releases and some event loops do not run on the newest CPython.
+#: Every earlier release runs on the oldest CPython, and so do all event loops of the group `loops`.
 NEED_OLDEST = ("upgrade", "loops")
 ON_PYPY = {
     "pypy_short": [f"-m '{SHORT} and not same_everywhere' {FIRST_ON_PYPY}"],

@@ -45,9 +45,8 @@ need() {
 
 install_pythons() {
     need actionlint actionlint
-    for version in "$oldest" "$newest"; do
-        need "python$version" "python=$version.*"
-    done
+    need "python$oldest" "python=$oldest.*"
+    need "python$newest" "python=$newest.*=*_cp${newest/./}" # the build with the GIL
     # pyenv builds Python without optimizations, which costs a tenth of the time.
     unoptimized=$(python3 -c 'import sysconfig as s
 print("" if "--enable-optimizations" in s.get_config_var("CONFIG_ARGS") else s.get_python_version())') || unoptimized=
