@@ -13,6 +13,7 @@ import python_reference
 
 import exports
 import orbit_lite
+from orbit_lite.rpc import ServerCall
 
 #: Inner modules whose `__all__` has work to do: they pass on imported names.
 PASSING_ON = (
@@ -73,3 +74,12 @@ def test_importing_the_package_loads_only_what_finds_names() -> None:
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
     finders = "_base", "_base.exports", "_base.lazy", "_base.left_out", "_base.runtime", "_base.runtime.grpclib_guards"
     assert set(loaded) == {f"orbit_lite.{name}" for name in finders}
+
+
+def test_a_server_call_shows_only_what_handlers_and_interceptors_use() -> None:
+    facts = "asgi_scope caller context deadline identity is_over metadata method peer status stream task user_agent"
+    messages = "answer_with recv_message send_message"
+    metadata = "add_initial_metadata add_trailing_metadata send_initial_metadata send_trailing_metadata"
+    ending = "cancel may_be_left"
+    shown = {name for name in dir(ServerCall) if not name.startswith("_")}
+    assert shown == set(f"{facts} {messages} {metadata} {ending}".split())

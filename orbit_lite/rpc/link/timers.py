@@ -28,15 +28,17 @@ _SOON = 60.0
 
 
 class Expiring(Protocol):
-    """An object with a deadline, whose `expire` is called once the deadline has passed.
+    """An object with a deadline, whose `_expire` is called once the deadline has passed.
+
+    The members are private because handlers hold one such object, their `ServerCall`.
 
     Attributes:
-        expires: the deadline as a monotonic time. None means never.
+        _expires: the deadline as a monotonic time. None means never.
     """
 
-    expires: float | None
+    _expires: float | None
 
-    def expire(self) -> None: ...
+    def _expire(self) -> None: ...
 
 
 class Expiry:
@@ -46,7 +48,7 @@ class Expiry:
     overdue. That is cheap if calls are numerous and short, and hardly ever reach their deadlines.
 
     Args:
-        open_now: returns the calls that are open. Each has its deadline in the attribute `expires`.
+        open_now: returns the calls that are open. Each has its deadline in the attribute `_expires`.
     """
 
     __slots__ = ("_handle", "_open", "earliest", "loop")
@@ -54,16 +56,16 @@ class Expiry:
     def __init__(self, loop: asyncio.AbstractEventLoop, open_now: Callable[[], Iterable[Expiring]]) -> None:
         self.loop = loop
         self._open = open_now
-        #: The next scan serves this deadline. An open call with a later one in `expires` needs no `add`.
+        #: The next scan serves this deadline. An open call with a later one in `_expires` needs no `add`.
         self.earliest = math.inf
         self._handle: asyncio.TimerHandle | None = None
 
     def add(self, one: Expiring, when: float) -> None:
         """Set the deadline of the call `one` to the monotonic time `when`.
 
-        The call's method `expire` runs at that time, or up to `TICK` seconds later.
+        The call's method `_expire` runs at that time, or up to `TICK` seconds later.
         """
-        one.expires = when
+        one._expires = when
         if when < self.earliest:
             self._look_at(when)
 
@@ -86,7 +88,7 @@ class Expiry:
         still_open = list(self._open())
         earliest, due = math.inf, []
         for one in still_open:
-            when = one.expires
+            when = one._expires
             if when is None:
                 continue
             if when <= now:
@@ -95,10 +97,10 @@ class Expiry:
                 earliest = when
         if earliest < math.inf:
             self._look_at(max(earliest, now + len(still_open) * _SCAN))
-        for one in sorted(due, key=attrgetter("expires")):
-            if one.expires is not None:  # else the end of an earlier one has cancelled it
-                one.expires = None
-                one.expire()
+        for one in sorted(due, key=attrgetter("_expires")):
+            if one._expires is not None:  # else the end of an earlier one has cancelled it
+                one._expires = None
+                one._expire()
 
 
 class Timer:
@@ -109,18 +111,18 @@ class Timer:
         bucket: the set that contains this timer until it fires or is cancelled.
     """
 
-    __slots__ = ("_bucket", "_callback", "_key", "_timers", "expires")
+    __slots__ = ("_bucket", "_callback", "_expires", "_key", "_timers")
 
     def __init__(self, timers: Timers, key: float, bucket: set[Timer], callback: Callable[[], object]) -> None:
         self._timers = timers
         self._key = key
         self._bucket = bucket
         self._callback: Callable[[], object] | None = callback
-        self.expires: float | None = key
+        self._expires: float | None = key
 
     def cancel(self) -> None:
         """Do not call the callback any more. Does nothing if the timer has fired."""
-        self.expires = self._callback = None  # also breaks the usual cycle with the callback
+        self._expires = self._callback = None  # also breaks the usual cycle with the callback
         self._bucket.discard(self)
         if not self._bucket:
             self._timers.forget(self._key)
@@ -131,7 +133,7 @@ class Timer:
         if self._callback is not None:
             self._callback()
 
-    expire = fire
+    _expire = fire
 
 
 class Timers(Expiry):

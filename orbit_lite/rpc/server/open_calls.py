@@ -77,7 +77,7 @@ def describe_calls(calls: Mapping[asyncio.Task[None], ServerCall[Any, Any]], job
             received=call._received,
             sent=call._sent,
             status=Status.CANCELLED if call._is_abandoned else call.status,
-            where=_where(task, jobs_of[call]) if call.has_begun else "has not begun",
+            where=_where(task, jobs_of[call]) if call._has_stepped else "has not begun",
         )
         for task, call in sorted(calls.items(), key=lambda item: item[1]._started)
     ]

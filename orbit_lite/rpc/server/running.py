@@ -50,8 +50,6 @@ _EXIT_GRACE = 1.0
 class RunningCalls:
     """The calls of a server whose handlers have not ended, with their tasks and deadlines.
 
-    This class writes `task`, `has_begun`, `has_ended` and `expires` on each `ServerCall`, since they are public there.
-
     Args:
         attributes: the server's settings and statistics.
         gate: says whether a call that has waited for memory must be refused after all, and has the places.
@@ -138,7 +136,7 @@ class RunningCalls:
             work = self._serve(call, route, stream)
         loop = stream.connection.loop  # for speed: `stream.loop` is a property
         task = start_now(loop, work) if stream.receive_ended and may_start_now(loop) else create_task(work, loop=loop)
-        if call.has_ended:
+        if call._has_ended:
             if self._places.held:
                 self._places.note_ended_at_once(head.path)
             return None
@@ -153,7 +151,7 @@ class RunningCalls:
 
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's guards and its handler. Then send the call's status: OK, or the error that was raised."""
-        call.has_begun = True
+        call._note_first_step()
         if call.task is None and (task := asyncio.current_task(stream.connection.loop)) is not None:
             call.task = task  # it has started at once
             self._calls[task] = call
@@ -238,9 +236,9 @@ class RunningCalls:
             return
         self._places.note_abandoned(call, call.task)
         call.task.cancel()
-        if call.expires is not None:  # a caller often leaves just before the deadline, which must not cut the cleanup
-            call.expires = max(call.expires, monotonic() + self._attributes.config.cancel_grace)
-        if not call.has_begun:
+        # A caller often leaves just before the deadline, which must not cut the cleanup.
+        call._postpone_expiry(self._attributes.config.cancel_grace)
+        if not call._has_stepped:
             call._finish(StatusReply(Status.CANCELLED, "cancelled before the handler began"))
             self._ended(call, "before its handler began")
 
@@ -249,8 +247,7 @@ class RunningCalls:
         if call.task is None:
             return
         del self._calls[call.task]
-        call.task = None  # breaks a cycle, since the task's context refers to the call
-        call.has_ended = True
+        call._note_ended()
         if self._places.held:
             self._places.free(call)
         if call.status is None and not call._is_abandoned:  # reset it, so that the caller does not wait

@@ -98,7 +98,7 @@ async def test_a_timer_does_not_keep_the_context_that_set_it() -> None:
     await asyncio.sleep(0)
     gc.collect()
     assert len(timers) == 1
-    assert loan.expires is not None
+    assert loan._expires is not None
     assert kept() is None
     expiry.stop()
 
@@ -107,10 +107,10 @@ class Loan:
     """Something with a deadline."""
 
     def __init__(self) -> None:
-        self.expires: float | None = None
+        self._expires: float | None = None
         self.expired: list[float] = []
 
-    def expire(self) -> None:
+    def _expire(self) -> None:
         self.expired.append(monotonic())
 
 
@@ -134,7 +134,7 @@ async def test_closed_objects_and_those_without_a_deadline_do_not_expire() -> No
     for loan in (gone, free, late):
         expiry.add(loan, monotonic())
     open_now.remove(gone)
-    free.expires = None
+    free._expires = None
     await until(lambda: late.expired)
     assert [len(loan.expired) for loan in (gone, free, late)] == [0, 0, 1]
 

@@ -504,7 +504,7 @@ async def test_a_call_that_expires_before_its_task_begins_is_forgotten(serve: Se
 
     def start_and_expire(*arguments):  # as when the timer is due in the same turn of the loop
         start(*arguments)
-        next(iter(server._calls._calls.values())).expire()
+        next(iter(server._calls._calls.values()))._expire()
 
     server._calls.start = start_and_expire
     peer = await raw_client(server)
@@ -558,7 +558,7 @@ async def test_a_deadline_interrupts_the_cleanup_of_a_cancelled_handler_only_aft
     peer = await raw_client(served.server)
     peer.headers(1, [*REQUEST, ("grpc-timeout", "1H")])
     call = await calls.get()
-    call.expires = 0  # the deadline has passed, and the server has not looked yet
+    call._expires = 0  # the deadline has passed, and the server has not looked yet
     if how == "reset":
         peer.reset(1, 8)
     else:

@@ -109,9 +109,9 @@ class ServerThreads:
             # A client mostly cancels at its deadline, just before the server would.
             if call.deadline is not None and (call._is_abandoned or call.status is Status.DEADLINE_EXCEEDED):
                 self._warn("waiting calls expire or leave; set max_thread_wait well below the callers' timeout")
-        elif not call.has_ended and running_loop() is job.loop is call.stream.loop:  # else nothing would give it up
+        elif not call._has_ended and running_loop() is job.loop is call.stream.loop:  # else nothing would give it up
             if call.is_over:
-                call.expires = None  # a second cancellation could only hit the clean-up of the interceptors
+                call._cancel_expiry()  # a second cancellation could only hit the clean-up of the interceptors
                 call.stream.release()  # the client counts this stream as closed, and may open another
             await job.wait_for_thread()
 
