@@ -207,8 +207,8 @@ class FrameReader:
                 at = self._read_frames(whole, start, events, _most_requests)
                 if at > start:
                     self._frame_since = now  # the rest began with these bytes
-            if self.has_more:
-                self._pending, self._pending_at = bytes(whole), at
+            if self.has_more and type(whole) is bytes:  # of the caller's buffer, only the rest is copied
+                self._pending, self._pending_at = whole, at
             else:
                 self._pending, self._pending_at = b"" if at == len(whole) else bytes(whole[at:]), 0
             if budgets.received > budgets.harmless:

@@ -214,3 +214,16 @@ def test_the_bytes_of_calls_do_not_depend_on_where_their_data_waits(calls, is_cl
                 send_call(wire, random.Random(number).randbytes(size))
         outputs.append((wire.connection.output_size, wire.connection.take_output()))
     assert outputs[0] == outputs[1]
+
+
+def test_a_step_copies_only_what_it_leaves_of_a_read(server):
+    """On PyPy, copies of whole reads pile up as garbage while an overloaded server refuses large requests."""
+    first = server.headers(1) + server.data(1, bytes(16_384)) * 3
+    second = server.headers(3) + server.data(3, b"second", end=True)
+    buffer = bytearray(first + second)
+    server.reader.receive(memoryview(buffer), 0.0, 1)
+    buffer[:] = b"?" * len(buffer)  # as the next read does
+    assert server.reader.has_more
+    assert len(server.reader._pending) == len(second)
+    (request,) = server.give()
+    assert (request.stream.id, request.data, request.ends) == (3, b"second", True)

@@ -17,7 +17,6 @@ from orbit_lite.rpc.link.budget import Load
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
-from orbit_lite.rpc.link.sockets import OVERLOADED_READ_SIZE
 from orbit_lite.rpc.link.states import OPEN, State
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
@@ -74,9 +73,6 @@ class ServerConnection(Connection):
         return self.peer.identity is not None
 
     # ---------------------------------------------------------------- accepting requests
-
-    def get_buffer(self, sizehint: int) -> memoryview:
-        return self._buffer if self.settings.quota.ready_queue is None else self._buffer[:OVERLOADED_READ_SIZE]
 
     def buffer_updated(self, nbytes: int) -> None:
         now = self.last_received = self.loop.time()

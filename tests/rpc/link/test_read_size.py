@@ -5,9 +5,6 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.rpc.link.ready_queue import ReadyQueue
 
-#: PyPy keeps larger objects outside of its nursery, where they pile up as garbage.
-LARGE_ON_PYPY = 132 * 1024
-
 
 class Echo:
     connection = None
@@ -20,17 +17,16 @@ class Echo:
         return {"/test.Echo/Echo": Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes)}
 
 
-async def test_only_an_overloaded_server_reads_in_small_pieces():
+async def test_an_overloaded_server_reads_as_much_at_once_as_any_other():
+    """A large request gets one read for each visit, so a smaller read would slow it down in proportion."""
     echo, large = Echo(), bytes(range(256)) * 4000
     async with Server([echo]) as server:
         await server.start("127.0.0.1", 0)
         async with Channel("127.0.0.1", server.port) as channel:
             await channel.unary_unary("/test.Echo/Echo", large, bytes)
-            connection, quota = echo.connection, echo.connection.settings.quota
+            connection = echo.connection
+            usual = len(connection.get_buffer(-1))
 
-            quota.shorten(ReadyQueue())
-            assert len(connection.get_buffer(-1)) < LARGE_ON_PYPY
+            connection.settings.quota.shorten(ReadyQueue())
+            assert len(connection.get_buffer(-1)) == usual
             assert await channel.unary_unary("/test.Echo/Echo", large, bytes) == large
-
-            quota.restore()
-            assert len(connection.get_buffer(-1)) > 256 * 1024
