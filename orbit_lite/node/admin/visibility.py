@@ -37,7 +37,8 @@ if TYPE_CHECKING:
 
 #: As in Orbit-RS.
 _USUAL_PORT = 8080
-_MOST_METHODS = 50
+#: Methods that a node reports. A method's figures are right only if each node that has run it reports it.
+_MOST_METHODS = 500
 #: Scheduled calls that each overview reads. It shows fewer, but passes over the deletions of ended runs.
 _MOST_RECORDED = 100
 _MOST_ERRORS = 5

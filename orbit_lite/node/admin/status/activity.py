@@ -28,7 +28,7 @@ class NodeActivity:
     Attributes:
         now: the node's Unix time.
         seconds: the calls in each recent second.
-        methods: the calls of the busiest methods in the last minute.
+        methods: the calls of each method in the last minute, up to a limit.
         actors: how many actors are active, by type.
         problems: why the node is not ready.
         uptime: the seconds since the node started.

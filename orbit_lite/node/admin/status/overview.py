@@ -26,6 +26,7 @@ from orbit_lite.node.admin.status.seconds import (
     ActiveMethod,
     ActiveSecond,
     percentile,
+    rank_of,
     together,
 )
 
@@ -260,10 +261,9 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
                 calls.append(method)
             if method.name.endswith(RUNS):
                 launches.setdefault(name, 0)
-    rows: list[tuple[int, int, Json]] = []
+    rows: list[tuple[tuple[int, int], Json]] = []
     for name, methods in parts.items():
         latencies, errors = together(method.latencies for method in methods), sum(method.errors for method in methods)
-        slow = percentile(latencies, 99)
         row: Json = {
             "method": quote(name, LONGEST_NAME),
             "calls": latencies.total(),
@@ -271,11 +271,11 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
             "errors": errors,
             "problem": next((quote(method.problem) for method in methods if method.problem), ""),
             "median": percentile(latencies, 50) / 1000,
-            "slow": slow / 1000,
+            "slow": percentile(latencies, 99) / 1000,
         }
-        rows.append((errors, slow, row))
-    rows.sort(key=lambda row: row[:2], reverse=True)
-    return [row for _, _, row in rows[:_MOST_METHODS]]
+        rows.append((rank_of(errors, latencies), row))
+    rows.sort(key=lambda ranked: ranked[0])
+    return [row for _, row in rows[:_MOST_METHODS]]
 
 
 def _queue(queue: Json, is_redacted: bool) -> Json:

@@ -65,7 +65,7 @@ class Recent:
             now = time.time() + _EARLY
             self.activity.note(int(now), self._samples())
             self.chronicle.note(now, self._standing())
-            wait = 1.0 - (time.time() + _EARLY) % 1.0  # until a second begins, so that all nodes count the same ones
+            wait = max(0.0, int(now) + 1 - time.time())  # until a second begins, so that all nodes count the same ones
             due = loop.time() + wait
             await asyncio.sleep(wait)
             self._delays.append(max(0.0, loop.time() - due))

@@ -72,6 +72,11 @@ def percentile(latencies: Latencies, percent: float) -> int:
     return 0
 
 
+def rank_of(errors: int, latencies: Latencies) -> tuple[int, int]:
+    """Return the key by which methods are sorted for operators: failing methods first, then the slowest."""
+    return -errors, -percentile(latencies, 99)
+
+
 def together(counts: Iterable[Latencies]) -> Counter[int]:
     """Add up several histograms of latencies into one."""
     total = Counter[int]()
@@ -122,8 +127,10 @@ class Activity:
         for (name, kind), counts in self._counts.items():
             old = before.get((name, kind), ())
             if counts != old:
-                changes = zip(self._bounds, counts, old or (0,) * len(counts), strict=True)
-                latencies = {bound: new - old for bound, new, old in changes if new != old}
+                latencies = Counter[int]()
+                for bound, count, old_count in zip(self._bounds, counts, old or (0,) * len(counts), strict=True):
+                    if count != old_count:
+                        latencies[bound] += count - old_count  # several bounds may round to one microsecond
                 if latencies:
                     found.setdefault(name, {})[kind] = latencies
         return [_method(name, kinds) for name, kinds in found.items()]
@@ -133,8 +140,9 @@ class Activity:
         return [second for second in self._seconds if second.at > after]
 
     def methods(self, limit: int) -> Sequence[ActiveMethod]:
-        """Return the last minute's call statistics for the `limit` most called actor methods, the busiest first."""
-        return sorted(self._since(self._snapshots[0]), key=lambda method: -method.calls)[:limit]
+        """Return the last minute's call statistics for up to `limit` actor methods, in the order of `rank_of`."""
+        methods = self._since(self._snapshots[0])
+        return sorted(methods, key=lambda method: rank_of(method.errors, method.latencies))[:limit]
 
 
 def _as_users_count(counts: _Counts) -> _Counts:

@@ -1,17 +1,21 @@
 """The figures of the admin page are true, also for workflows, for few calls, and while nodes fail."""
 
 import asyncio
+import json
 import os
+import re
 import signal
 import subprocess
 import sys
 from contextlib import AsyncExitStack
+from urllib.request import urlopen
 
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.cli.demo.cluster import NodeProcess
+from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference
 from tests import needs
 from tests.browser import CHROMIUM, Browser
@@ -83,6 +87,56 @@ async def test_a_steps_call_with_an_idempotency_key_counts_for_its_method(visito
         await visitor.wait("[...methods.rows].every(row => row.cells[1].textContent === '1')")
         failed = {name: cells[2] for name, cells in (await visitor.methods()).items()}
     assert failed == {"Parcel.trace": "1", "Parcel.track": "1"}
+
+
+@actor("Gauge")
+class Gauge:
+    async def read(self) -> None:
+        pass
+
+
+def counted_by_metrics(node, method):
+    with urlopen(f"{node.http_url}/metrics") as answer:  # noqa: S310
+        text = answer.read().decode()
+    counts = re.findall(rf'^orbit_actor_call_duration_seconds_count{{.*method="{method}".*}} (\S+)', text, re.MULTILINE)
+    return int(sum(map(float, counts)))
+
+
+async def wait_until_counted(visitor, node):
+    """Wait until the page has all calls so far: it then shows a later one."""
+    await asyncio.gather(*(node.actor(Parcel, 1).track(True) for _ in range(2)), return_exceptions=True)
+    await visitor.wait("methods.rows[0]?.innerText.includes('Parcel.track') && methods.rows[0].cells[2].innerText > 1")
+
+
+async def test_the_page_and_top_count_as_many_quick_calls_as_the_metrics(visitor, capsys):
+    async with OrbitNode(port=0, http_port=0, actors=[Gauge, Parcel]) as node:
+        gauge = node.actor(Gauge, 1)
+        for _ in range(10_000):
+            await gauge.read()
+        await visitor.open(node.http_url)
+        await wait_until_counted(visitor, node)
+        assert await asyncio.to_thread(counted_by_metrics, node, "Gauge.read") == 10_000
+        assert (await visitor.methods())["Gauge.read"][1] == "10,000"
+
+        await asyncio.to_thread(main, ["top", "-e", node.url])
+        assert re.search(r"Gauge.read +10,000 ", capsys.readouterr().out)
+
+        charted = {"errors": []}
+        while sum(charted["errors"]) < 2:  # the charts end a second before the table
+            await asyncio.sleep(0.2)
+            await asyncio.to_thread(main, ["top", "-e", node.url, "--json"])
+            charted = json.loads(capsys.readouterr().out)["load"]
+        assert sum(filter(None, charted["calls"])) == 10_002
+
+
+async def test_a_failing_method_stays_on_top_beside_many_busier_ones(visitor):
+    kinds = [actor(f"Busy{number}")(type(f"Busy{number}", (Gauge,), {})) for number in range(55)]
+    async with OrbitNode(port=0, http_port=0, actors=[*kinds, Parcel]) as node:
+        for kind in kinds * 3:
+            await node.actor(kind, 1).read()
+        await visitor.open(node.http_url)
+        await wait_until_counted(visitor, node)
+        assert await visitor.run("methods.rows[1].innerText.startsWith('Busy')")
 
 
 def count_marks(chart, look):

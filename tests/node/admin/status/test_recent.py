@@ -54,3 +54,17 @@ async def test_each_second_is_noted() -> None:
     await recent.close()
     assert recent.activity.seconds()
     assert [event.text for event in recent.chronicle.events] == ["one leads, in term 1"]
+
+
+@virtual_time
+async def test_a_timer_that_fires_early_notes_no_second_twice(monkeypatch):
+    """The charts keep one entry for each second, so a second one would hide calls."""
+    loop = asyncio.get_running_loop()
+    slower = SimpleNamespace(time=lambda: 1000.5 + loop.time() * 0.999)
+    monkeypatch.setattr("orbit_lite.node.admin.status.recent.time", slower)
+    recent = Recent(nothing, Standing)
+    recent.start()
+    await asyncio.sleep(5)
+    await recent.close()
+    noted = [second.at for second in recent.activity.seconds()]
+    assert noted == list(range(noted[0], noted[0] + 6))

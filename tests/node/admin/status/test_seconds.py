@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite.node.admin.status.seconds import KEPT_SECONDS, Activity, percentile
@@ -81,7 +81,7 @@ def test_methods_are_counted_for_about_a_minute(node: Node) -> None:
         ("New.call", 2, 2, "ORB-1400"),
         ("Old.call", 1, 0, ""),
     ]
-    assert [method.name for method in node.activity.methods(1)] == ["New.call"], "the busiest come first"
+    assert [method.name for method in node.activity.methods(1)] == ["New.call"], "failing methods come first"
     node.tick(30)
     assert [method.name for method in node.activity.methods(9)] == ["New.call"]
     node.tick(40)
@@ -110,3 +110,21 @@ def test_a_percentile_is_that_of_the_sorted_list(latencies: dict[int, int], perc
 
 def test_without_calls_there_is_no_duration() -> None:
     assert percentile({}, 99) == 0
+
+
+@given(st.lists(st.floats(0, 2e-5) | st.floats(0, 10_000), min_size=1))
+@example([1.05e-6, 1.15e-6, 0.00995, 3_700.0, 9_000.0])
+def test_every_call_counts_whatever_it_took(durations):
+    node = Node()
+    node.call("Counter.read", *durations)
+    node.tick()
+    [second], [method] = node.activity.seconds(), node.activity.methods(9)
+    assert sum(second.latencies.values()) == method.calls == len(durations)
+
+
+def test_a_limit_drops_the_methods_that_the_page_shows_last(node):
+    node.call("Busy.call", *[0.001] * 9)
+    node.call("Slow.call", 1.0)
+    node.call("Failing.call", 0.001, error=True)
+    node.tick()
+    assert [method.name for method in node.activity.methods(2)] == ["Failing.call", "Slow.call"]
