@@ -13,6 +13,7 @@ jobs.tar.xz    runs of jobs and of Django's tasks, and the shared secret of repl
 outbox.tar.xz  the table of Django's outbox in SQLite, and the runs of a busy node
 notes.tar.xz   the notes on where a project's runs are
 rests.tar.xz   a scheduled call that rests after crashes
+retries.tar.xz scheduled calls with `made_calls`, and a call of `$check`, which only 0.15.0 writes
 keepers.tar.xz protobuf messages in each place and each form, also with literal parts and with upgrades
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
@@ -123,6 +124,12 @@ def record_rests(code: Path, file: Path) -> None:
     raise SystemExit("the call that crashes its node has not begun to rest")
 
 
+def record_retries(code: Path, file: Path) -> None:
+    with tempfile.TemporaryDirectory() as files:
+        run(code, Path(files), "writing", "retries")
+        pack(Path(files), file)
+
+
 def record_keepers(commit: str, code: Path, file: Path) -> None:
     """Record messages in each form that the release saves."""
     with tempfile.TemporaryDirectory() as files:
@@ -169,6 +176,8 @@ def main(commit: str = RELEASES[-1]) -> None:
             record_rests(code, folder / "rests.tar.xz")
         if commit in RELEASES[9:]:
             record_keepers(commit, code, folder / "keepers.tar.xz")
+        if VERSIONS[commit] == "0.15.0":
+            record_retries(code, folder / "retries.tar.xz")
 
 
 if __name__ == "__main__":

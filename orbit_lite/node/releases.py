@@ -54,9 +54,10 @@ def problem_with(report: NodeReport) -> str:
             f"{node} runs release {quote(report.version)}, and this version runs only beside {LAST_RELEASE} or later: "
             "stop all nodes, upgrade them all, and then start them on their data"
         )
-    if steps_version(report.node.capabilities.tags) < RELEASED[LAST_RELEASE]["steps"]:
+    oldest = next(iter(RELEASED))
+    if steps_version(report.node.capabilities.tags) < RELEASED[oldest]["steps"]:
         return (
-            f"{node} has a `compatible_with` before {next(iter(RELEASED))}, which this version cannot keep to: "
+            f"{node} has a `compatible_with` before {oldest}, which this version cannot keep to: "
             f"first restart the nodes of {LAST_RELEASE} without that setting"
         )
     return ""

@@ -35,6 +35,7 @@ VERSIONS = {
     "872f43c7": "0.12.0",
     "eadc911f": "0.13.0",
     "eeebc692": "0.14.0",
+    "4d2c1fbf": "0.15.0",
 }
 RELEASES = tuple(VERSIONS)
 

@@ -7,6 +7,7 @@ so the files have a snapshot, entries after it, and SQLite's write-ahead logs.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import socket
@@ -264,6 +265,34 @@ async def write_rests(crashes: str) -> None:
         await fuse.light()
     while not any(await fuse.problems()):  # noqa: ASYNC110
         await asyncio.sleep(0.05)
+
+
+async def write_retries() -> None:
+    """Leave `retries`, with the rows that only release 0.15.0 writes for scheduled calls that have failed."""
+    from releases.clerks import ACTORS, MAIL, STATEMENTS, Clerk  # noqa: PLC0415  # as above
+
+    MAIL.is_down = True
+    node = OrbitNode(node_id="one", port=0, data_dir="retries", actors=ACTORS)
+    await node.start()
+
+    async def failed(kind: str, times: int = 1) -> bool:
+        """Wait until a clerk's call is parked or has failed so many times. Return whether it is parked."""
+        while True:
+            for _, is_parked, attempts, _ in await node.actor(Clerk, kind).calls():
+                if is_parked or attempts >= times:
+                    return is_parked
+            await asyncio.sleep(0.02)
+
+    await node.actor(Clerk, "parked").plan("parked")
+    for times in itertools.count(1):
+        if await failed("parked", times):
+            break
+        await node._wiring.kept.retry(AddressableReference.of("Clerk", "parked"), "parked")
+    await node.actor(Clerk, "refunded").plan("refunded")
+    await failed("refunded", sys.maxsize)
+    others = STATEMENTS.keys() - {"parked", "refunded"}
+    await asyncio.gather(*(node.actor(Clerk, kind).plan(kind) for kind in others))
+    await asyncio.gather(*map(failed, others))
 
 
 async def write_etcd(url: str) -> None:

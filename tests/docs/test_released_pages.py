@@ -9,28 +9,9 @@ from releases import RELEASES, ROOT, NoHistory, unpack
 from tests import needs
 from tests.docs.test_pages import follow
 
-NEEDS_A_PLACE = (
-    "Give `--data-dir DIR`, `--state URL` or `--dev-mode`.",
-    "orbit-lite serve --",
-    "orbit-lite serve --dev-mode --",
-)
 #: What a reader of a page must change: words of the step in "Before you upgrade", the page's text, and the new text.
 #: Empty this table after a release.
-STEPS = {
-    "docs/app/failed-run.md": [NEEDS_A_PLACE],
-    "docs/app/idempotency-keys.md": [NEEDS_A_PLACE],
-    "docs/app/operate-workflows.md": [
-        NEEDS_A_PLACE,
-        *(
-            ("Add `--key-kind string`", f"{verb} Return", f"{verb} --key-kind string Return")
-            for verb in ("start", "show", "cancel")
-        ),
-    ],
-    "docs/app/queues.md": [NEEDS_A_PLACE],
-    "docs/app/synchronous-code.md": [NEEDS_A_PLACE],
-    "docs/cluster/shards.md": [NEEDS_A_PLACE],
-    "docs/cluster/stuck.md": [NEEDS_A_PLACE],
-}
+STEPS = {}
 MARKS = {"README.md": [pytest.mark.gate], "docs/app/django-tasks.md": [needs.django_tasks]}
 
 

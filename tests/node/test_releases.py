@@ -28,7 +28,7 @@ async def until(condition):
 
 @pytest.fixture
 async def start(monkeypatch):
-    """Return a function that starts a node. With `release`, the node describes itself as that release does."""
+    """Return a function that starts a node. With `release`, it has that number, and offers 0.14.0's formats."""
     releases, status = {}, Administration.status
 
     async def as_released(self):
@@ -36,7 +36,7 @@ async def start(monkeypatch):
         return replace(report, version=releases.get(self._node) or report.version)
 
     async def start(name, release=None, **settings):
-        node = OrbitNode(node_id=name, port=0, compatible_with=release and LAST_RELEASE, **settings)
+        node = OrbitNode(node_id=name, port=0, compatible_with=release and "0.14.0", **settings)
         releases[node] = release
         return await nodes.enter_async_context(node)
 
@@ -51,12 +51,13 @@ async def start(monkeypatch):
     [
         ("0.1.0", None, ADVICE),
         ("0.9.0", "5", ADVICE),
-        ("0.13.0", "5", ADVICE),
-        ("0.14.0", "4", "without that setting"),
-        ("0.14.0", None, "without that setting"),
-        ("0.14.0", "5", ""),
-        ("0.14.0+ours", "5", ""),
-        ("0.15.0.dev0", "5", ""),
+        ("0.14.0", "5", ADVICE),
+        ("0.15.0", "4", "without that setting"),
+        ("0.15.0", None, "without that setting"),
+        ("0.15.0", "5", ""),
+        ("0.15.0", "6", ""),
+        ("0.15.0+ours", "6", ""),
+        ("0.16.0.dev0", "5", ""),
         ("1.0.0", "7", ""),
     ],
 )

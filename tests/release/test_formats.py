@@ -11,7 +11,6 @@ from hashlib import blake2b
 import pytest
 
 from orbit_lite import NodeId, OrbitNode
-from orbit_lite.actors.layouts import LAYOUTS
 from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.converters.commands import load_command
 from orbit_lite.directory.replicated.machine import DirectoryMachine
@@ -104,9 +103,6 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
-    layouts = [row for row in found["states"] if row[0].startswith(f"{LAYOUTS}:")]
-    assert f"{LAYOUTS}:s:Account" in dict(layouts)  # the names of each type's fields, which the last release lacks
-    wanted["states"] = sorted(wanted["states"] + layouts)
     assert found == wanted, ADVICE
 
 

@@ -1,4 +1,4 @@
-"""A Raft service rolls from 0.14.0 under load. Writes with `client` and `seq` are neither lost nor doubled."""
+"""A Raft service rolls from the last release under load. Writes with `client` and `seq` count exactly once."""
 
 import asyncio
 import json
@@ -7,7 +7,7 @@ from subprocess import PIPE
 
 import pytest
 
-from releases import environment, python
+from releases import RELEASES, environment, python
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(600)]
 
@@ -104,7 +104,7 @@ async def service(tmp_path, reserve_port):
 
 
 async def test_three_members_roll_under_load_and_exchange_snapshots_both_ways(service, code_of):
-    old, new = code_of("eeebc692"), None
+    old, new = code_of(RELEASES[-1]), None
     for name in NAMES:
         await service.start(name, old)
     since = (await service.ask(NAMES))["applied"]
@@ -131,7 +131,7 @@ async def test_three_members_roll_under_load_and_exchange_snapshots_both_ways(se
     service.acknowledged[(await service.ask(NAMES, **last))["place"]] = last
     lines = [request["line"] for _, request in sorted(service.acknowledged.items())]
     for name in NAMES:
-        assert await service.ask(name, **idle) == first, "a session that 0.14.0 has saved stays valid"
+        assert await service.ask(name, **idle) == first, "a session that the last release has saved stays valid"
         assert await service.ask(name, **last | {"line": "another"}) == {"error": "IdempotencyKeyReused"}
         assert (await service.ask(name))["lines"] == lines
 
@@ -139,7 +139,7 @@ async def test_three_members_roll_under_load_and_exchange_snapshots_both_ways(se
 @pytest.mark.parametrize("earlier", ["a", "c", "bc"])
 async def test_founders_of_both_versions_begin_together(service, code_of, earlier):
     for name in NAMES:
-        await service.start(name, code_of("eeebc692") if name in earlier else None)
+        await service.start(name, code_of(RELEASES[-1]) if name in earlier else None)
 
     for place, name in enumerate(NAMES):
         assert await service.ask(name, line=name, client=name, seq=1, since=1) == {"place": place}
