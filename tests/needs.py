@@ -11,6 +11,7 @@ from importlib.metadata import distributions
 import pytest
 
 from orbit_lite._base.fast import FAST
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
 
 _IS_WINDOWS = sys.platform == "win32"
 _HAS_DJANGO_6 = any(int(found.version.partition(".")[0]) >= 6 for found in distributions(name="django"))
@@ -29,6 +30,7 @@ any_django_tasks = pytest.mark.skipif(
     not _HAS_DJANGO_6 and not any(distributions(name="django-tasks")), reason="it needs Django 6, or django-tasks"
 )
 fast_paths = pytest.mark.skipif(not FAST, reason="the fast paths are off")
+other_stacks = pytest.mark.skipif(not READS_OTHER_THREADS, reason="PyPy does not show the stacks of other threads")
 asyncio_loop = pytest.mark.skipif("config.option.uvloop", reason="it needs Python's resolver or asyncio's own loop")
 signals = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no signals to send, such as SIGTERM and SIGSTOP")
 fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system can neither fork nor replace a process")

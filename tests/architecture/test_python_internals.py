@@ -150,3 +150,8 @@ def test_the_scan_finds_each_way_to_reach_into_python(source):
 def test_the_scan_leaves_ordinary_code_alone():
     source = "'Uses no __code__.'; re.compile(text); isinstance(f, FunctionType); sys.exit(); self._loop"
     assert reaches(ast.walk(ast.parse(source))) == set()
+
+
+def test_diagnoses_read_other_threads_only_through_the_module_that_spares_pypy(nodes_of):
+    readers = {path for path in PACKAGE.rglob("*.py") if "sys._current_frames" in reaches(nodes_of(path))}
+    assert readers == {PACKAGE / "_base/runtime/stacks.py", PACKAGE / "testing/threads.py"}

@@ -5,11 +5,14 @@ from __future__ import annotations
 import gc
 import os
 import sys
+import threading
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import PurePath
 from types import AsyncGeneratorType, CodeType, CoroutineType, FrameType, GeneratorType
+from typing import Final
 
+#: Whether a thread may read the frames of another. That can crash PyPy 7.3.19 while the other runs compiled code.
+READS_OTHER_THREADS: Final = sys.implementation.name != "pypy"
 _LIBRARY = str(PurePath(__file__).parents[2]) + os.sep
 #: Frames that a report has of each end of a deep stack.
 _FRAMES = 5
@@ -40,16 +43,23 @@ def _is_followed(part: object) -> bool:
     return type(part) in _RESUMABLE or type(part).__name__ in _WRAPPERS
 
 
+def innermost_frames() -> dict[int, FrameType]:
+    """Return the innermost frame of each thread that this thread may read, by the thread's id."""
+    return sys._current_frames() if READS_OTHER_THREADS else {threading.get_ident(): sys._getframe(1)}
+
+
 def thread_frames(thread: int, base: CodeType | None) -> list[FrameType]:
-    """Return the frames that a thread has entered from the code `base`. Empty if it does not run that code."""
+    """Return the frames that a thread has entered from the code `base`.
+
+    The list is empty if the thread does not run that code, or may not be read.
+    """
     frames: list[FrameType] = []
-    with suppress(SystemError):  # on PyPy, if compiled code has left a frame meanwhile
-        frame = sys._current_frames().get(thread)
-        while frame is not None:
-            if frame.f_code is base:
-                return frames[::-1]
-            frames.append(frame)
-            frame = frame.f_back
+    frame = innermost_frames().get(thread)
+    while frame is not None:
+        if frame.f_code is base:
+            return frames[::-1]
+        frames.append(frame)
+        frame = frame.f_back
     return []
 
 
@@ -59,6 +69,8 @@ def describe_frames(frames: Sequence[FrameType], *, with_callee: bool = False) -
     Args:
         with_callee: also show the function of ours that the innermost other frame has called.
     """
+    if not frames:
+        return "an unknown line"
     theirs = [index for index, frame in enumerate(frames) if not frame.f_code.co_filename.startswith(_LIBRARY)]
     shown = [frames[index] for index in theirs] or list(frames)
     if theirs and with_callee:

@@ -38,15 +38,19 @@ class AtOnce:
     Args:
         owner: the actor system.
         stats: counts the calls.
+
+    Attributes:
+        running: the actor and the name of the method that runs now, for the watchdog's thread.
     """
 
-    __slots__ = ("_call", "_stats")
+    __slots__ = ("_call", "_stats", "running")
 
     def __init__(self, owner: object, stats: CallStats) -> None:
         self._stats = stats
         # Stands for each call in the mailbox. It is marked as ended, so tasks that a method starts belong to no call.
         self._call = ActorCall(owner, AddressableReference.of("at once"), "")
         self._call.end()
+        self.running: tuple[Cell, str] | None = None
 
     def run(self, cell: Cell, name: str, text: JsonText) -> str | None:
         """Run a method of a stateless actor synchronously, if the fast path applies. Raises as `serving.run` does.
@@ -95,6 +99,7 @@ class AtOnce:
         cell.shared.places.idle.pop(cell, None)
         results: list[object] = []
         token = _set_call(call)
+        self.running = cell, name
         try:
             try:
                 next(_run(method.function(cell.instance, *arguments), results), None)
@@ -111,6 +116,7 @@ class AtOnce:
             stats.failed(failure_kind(error), monotonic() - began)
             raise
         finally:
+            self.running = None
             _reset_call(token)
             cell.calls += 1
             cell.end_turn(call)

@@ -1,12 +1,13 @@
-"""Finds the actor call that an event loop is running, from another thread. It reads the stack, so calls pay nothing."""
+"""Finds the actor call that an event loop is running, from another thread: by its stack, or on PyPy by its task."""
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from types import CodeType, FrameType
 from typing import NamedTuple, TypeVar
 
-from orbit_lite._base.runtime.internals import context_of_callback, run_handle
+from orbit_lite._base.runtime.internals import context_of_callback, context_of_task, run_handle
 from orbit_lite._base.runtime.wakeup import Wakeup
 from orbit_lite.actors.call import ActorCall, current_call, step_runners
 from orbit_lite.actors.calls.at_once import AtOnce
@@ -26,11 +27,13 @@ class Culprit(NamedTuple):
 
     Attributes:
         call: the actor call, or None if the code belongs to no actor.
-        frames: the stack frames of the call or callback, the outermost first.
+        frames: the stack frames of the call or callback, the outermost first. Empty if they may not be read.
+        work: an object that stays the same while this call or callback runs.
     """
 
     call: ActorCall | None
     frames: list[FrameType]
+    work: object
 
 
 def culprit_of(frame: FrameType | None, base: CodeType | None) -> Culprit | None:
@@ -43,10 +46,20 @@ def culprit_of(frame: FrameType | None, base: CodeType | None) -> Culprit | None
     frames: list[FrameType] = []
     while frame is not None:
         if (call := _call_of(frame)) is not None or frame.f_code is base or frame.f_code is _RESUME:
-            return Culprit(call, frames[::-1]) if frames else None
+            return Culprit(call, frames[::-1], frames[-1]) if frames else None
         frames.append(frame)
         frame = frame.f_back
     return None
+
+
+def culprit_without_frames(loop: asyncio.AbstractEventLoop, at_once: AtOnce) -> Culprit:
+    """Return the call or task that an event loop is running. Everything else counts as one piece of work."""
+    if (running := at_once.running) is not None:
+        cell, method = running
+        return Culprit(ActorCall(cell.shared.caller, cell.reference, method), [], running)
+    task = asyncio.current_task(loop)
+    call = None if task is None else context_of_task(task).get(current_call)
+    return Culprit(call if call is not None and call.method else None, [], task)
 
 
 def _call_of(frame: FrameType) -> ActorCall | None:

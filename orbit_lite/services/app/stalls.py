@@ -9,10 +9,10 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from types import CodeType
+from types import CodeType, FrameType
 
 from orbit_lite._base.background import start_thread
-from orbit_lite._base.runtime.stacks import describe_frames, thread_frames
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS, describe_frames, thread_frames
 from orbit_lite._base.system.processes import cpu_clock_of
 
 #: Seconds between two beats of the loop, and between two looks of the thread.
@@ -58,7 +58,7 @@ class LoopWatch:
 
     def _watch(self) -> None:
         cpu_time = cpu_clock_of(self._thread)
-        callback = None
+        before = None
         seconds = 0.0
         reported = None  # the last beat before the stall that was reported
         while True:
@@ -66,12 +66,22 @@ class LoopWatch:
             if self._is_closed.wait(_TICK):
                 return
             silence = time.monotonic() - self._beaten
-            frames = thread_frames(self._thread, self._base) if silence > _TICK else []
-            if not frames or frames[0] is not callback:  # an overloaded loop goes from one callback to the next
+            work, frames = self._look() if silence > _TICK else (None, [])
+            if work is None or work is not before:  # an overloaded loop goes from one callback to the next
                 seconds = 0.0
-            callback = frames[0] if frames else None
+            before = work
             # Oversleeping counts only if the loop has kept the GIL meanwhile, not if the process was paused.
             seconds += max(_TICK, cpu_time() - used)
-            if frames and min(seconds, silence) >= _BLOCKED and reported != self._beaten:
+            if work is not None and min(seconds, silence) >= _BLOCKED and reported != self._beaten:
                 reported = self._beaten
                 _log.warning("the event loop is blocked, and all calls wait: %s", describe_frames(frames))
+
+    def _look(self) -> tuple[object, list[FrameType]]:
+        """Return an object that identifies what the loop runs, or None if it runs nothing, and the frames of that.
+
+        Where the frames may not be read, the work is known by its task, and all plain callbacks count as one.
+        """
+        if not READS_OTHER_THREADS:
+            return (asyncio.current_task(self._loop) or self._loop) if self._loop.is_running() else None, []
+        frames = thread_frames(self._thread, self._base)
+        return frames[0] if frames else None, frames

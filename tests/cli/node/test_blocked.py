@@ -10,9 +10,13 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import InvocationFailed, OrbitClient
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
 from orbit_lite.testing.ports import reserve
+from tests import needs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
+
+WHERE = "jobs.py:" if READS_OTHER_THREADS else "an unknown line"
 
 ACTORS = """
 import asyncio, os, pdb, time
@@ -162,6 +166,7 @@ def call(client, key, method, *args):
     return client.actor("Job", key).invoke(method, *args, timeout=200)
 
 
+@pytest.mark.pypy
 async def test_a_blocking_call_stays_on_its_node_while_the_others_name_it_and_take_its_neighbours(cluster):
     async with await cluster.form(3) as client:
         homes = {key: (await call(client, key, "home"))[0] for key in range(12)}
@@ -173,13 +178,14 @@ async def test_a_blocking_call_stays_on_its_node_while_the_others_name_it_and_ta
         findings = (await cluster.ask("doctor", "--timeout", 3, node=healthy)).document["findings"]
         [finding] = [one for one in findings if "Job.block" in one["evidence"]]
         assert finding["verdict"] == "bad"
-        assert f"blocks the event loop of {homes[0]}: jobs.py:" in finding["evidence"]
+        assert f"blocks the event loop of {homes[0]}: {WHERE}" in finding["evidence"]
         assert cluster.runs("block") == [homes[0]]
         cluster.go()
         await blocked
         assert await call(client, 0, "value") == 1
 
 
+@pytest.mark.pypy
 async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cluster):
     async with await cluster.form(3, settings="stall_timeout = 2") as client:
         with pytest.raises(InvocationFailed, match="not tried again"):
@@ -187,6 +193,7 @@ async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cl
     assert (len(cluster.runs("block")), cluster.exits) == (2, [1, 1])
 
 
+@needs.other_stacks
 async def test_a_node_alone_survives_a_breakpoint_but_no_other_stall(cluster):
     async with await cluster.form(1, settings="stall_timeout = 2") as client:
         assert await cluster.result(call(client, 0, "debug")) == 7
@@ -268,7 +275,7 @@ async def test_a_blocked_shard_is_named_while_it_is_blocked_and_a_pause_is_no_st
         blocked = [asyncio.ensure_future(call(client, shards[1], "block"))]
         while "blocks the event loop" not in (line := await asyncio.to_thread(process.stderr.readline)):
             assert line
-        assert f"Job.block (Job:{shards[1]}) blocks the event loop of n0/shard-1: jobs.py:" in line
+        assert f"Job.block (Job:{shards[1]}) blocks the event loop of n0/shard-1: {WHERE}" in line
         blocked.append(asyncio.ensure_future(call(client, shards[0], "block")))
         await cluster.until(lambda: len(cluster.runs("block")) == 2)
         await asyncio.sleep(2)

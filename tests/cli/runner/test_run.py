@@ -17,6 +17,7 @@ from importlib.util import find_spec
 
 import pytest
 
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
 from orbit_lite.cli.main import main
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import BlockingChannel, ResourceExhausted, Unauthenticated
@@ -288,7 +289,9 @@ def test_sigterm_reports_not_serving_frees_the_port_finishes_calls_and_cleans_up
 def test_a_blocked_loop_is_reported_and_a_second_signal_ends_it(run, mode, threads):
     command = run("till:Till", "--drain-timeout", "1h", *mode).ready()
     blocked = threads.submit(command.do, "block")
-    assert re.search(r"till.py:\d+ do", command.logs("the event loop is blocked"))
+    assert re.search(
+        r"till.py:\d+ do" if READS_OTHER_THREADS else "an unknown line", command.logs("the event loop is blocked")
+    )
     command.send_signal(signal.SIGINT)
     command.terminate()
     assert command.wait(PATIENCE) == 0
@@ -297,7 +300,11 @@ def test_a_blocked_loop_is_reported_and_a_second_signal_ends_it(run, mode, threa
 
 @pytest.mark.parametrize(
     ("service", "mode", "calls"),
-    [("Awaits", (), 12), ("InThread", WORKERS, 1), pytest.param("Blocks", (), 1, marks=pytest.mark.slow)],
+    [
+        ("Awaits", (), 12),
+        pytest.param("InThread", WORKERS, 1, marks=needs.other_stacks),
+        pytest.param("Blocks", (), 1, marks=pytest.mark.slow),
+    ],
 )
 def test_sigusr1_logs_the_line_of_each_stuck_handler_in_each_worker(run, service, mode, calls):
     command = run(f"till:{service}", "--log-level", "error", *mode).ready()

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from grpclib.const import Cardinality, Handler
 
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
 from orbit_lite.errors import Status
 from orbit_lite.rpc import Channel, Server, ServerConfig, in_thread
 
@@ -107,6 +108,10 @@ async def until(condition):
             await asyncio.sleep(0.005)
 
 
+def as_shown_of_a_thread(line):
+    return line if READS_OTHER_THREADS else "an unknown line"
+
+
 @pytest.mark.parametrize(
     ("name", "cardinality", "received", "sent"),
     [
@@ -122,7 +127,9 @@ async def test_a_call_shows_its_line_and_its_facts_but_no_content(open_stuck, na
         call.identity = SimpleNamespace(name="ada", token="secret")
 
     service, server = await open_stuck(name, cardinality, requests=received, guard=guard)
-    await until(lambda: service.lines and service.lines[0] in server.open_calls()[0].where)
+    await until(lambda: service.lines)
+    line = service.lines[0] if name in ("coroutine", "generator") else as_shown_of_a_thread(service.lines[0])
+    await until(lambda: line in server.open_calls()[0].where)
     (call,) = server.open_calls()
     assert (call.method, call.peer.host, call.status) == (PATH, "127.0.0.1", None)
     assert (call.received, call.sent) == (received, sent)
@@ -135,14 +142,14 @@ async def test_a_call_shows_its_line_and_its_facts_but_no_content(open_stuck, na
 async def test_a_generator_in_a_thread_shows_the_yield_whose_reply_is_not_read(open_stuck):
     service, server = await open_stuck("unread", Cardinality.UNARY_STREAM)
     await until(lambda: service.lines and "send_message" in server.open_calls()[0].where)
-    assert f"its thread is at {service.lines[0]}" in server.open_calls()[0].where
+    assert f"its thread is at {as_shown_of_a_thread(service.lines[0])}" in server.open_calls()[0].where
 
 
 async def test_the_oldest_call_comes_first_and_a_call_says_that_it_waits_for_a_thread(open_stuck):
     config = ServerConfig(max_threads=1, max_thread_wait=None)
     service, server = await open_stuck("function", Cardinality.UNARY_UNARY, calls=2, config=config)
     await until(lambda: service.lines and len(server.open_calls()) == 2 and "free" in server.open_calls()[1].where)
-    assert "its thread is at test_open_calls.py" in server.open_calls()[0].where
+    assert f"its thread is at {as_shown_of_a_thread('test_open_calls.py')}" in server.open_calls()[0].where
 
 
 async def test_a_handler_that_outlasts_its_caller_stays_in_the_list_until_it_ends(open_stuck):

@@ -3,7 +3,8 @@
 The loop records the time a few times a second, as a heartbeat. While the heartbeat is missing, the thread reads the
 loop's stack. It reports a stall only if it finds the same work there twice in a row: a process that was paused has
 moved on by then, and an overloaded loop does other work. The thread sends its reports over connections of its own,
-because the node's connections need the blocked loop.
+because the node's connections need the blocked loop. On PyPy, the thread reads the loop's current task instead of its
+stack, so a report has the method but no line.
 
 Code that keeps the GIL stops this thread, too. Other nodes take such a node for dead, and the stall is reported only
 at its end.
@@ -21,15 +22,14 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import PurePath
 from types import CodeType
 from typing import Final
 
-import orbit_lite
 from orbit_lite._base.background import share_gil, start_thread
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS, describe_frames, innermost_frames
 from orbit_lite._base.system.processes import cpu_clock_of
 from orbit_lite.actors import ActorSystem
-from orbit_lite.actors.stalls.culprit import Culprit, culprit_of
+from orbit_lite.actors.stalls.culprit import Culprit, culprit_of, culprit_without_frames
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.labels import actor_label
@@ -46,11 +46,6 @@ _LOOKS_AT_ACTOR, _LOOKS_AT_OTHER = 2, 5
 _REPEAT, _PATIENCE = 0.5, 2.0
 #: Seconds for which the thread must have been kept from the GIL before it names the code that held it.
 _HELD: Final = 0.75
-#: Frames that a report has of each end of a deep stack.
-_FRAMES: Final = 5
-#: Attempts to read a stack that changes meanwhile.
-_READS: Final = 5
-_LIBRARY: Final = orbit_lite.__path__[0]
 
 #: An endpoint's URL, and the function that sends it a stall's report with the actors whose code still runs.
 Recipient = tuple[str, Callable[["PooledChannel", Stall, Sequence[AddressableReference]], Awaitable[object]]]
@@ -128,13 +123,16 @@ class Watchdog:
                     report.is_over.set()
                     report = None
                     share_gil(self, is_needed=False)
+            # Without lines, two calls of one method may be those of an overloaded loop.
+            is_exact = culprit is not None and (culprit.frames or (before is not None and before.work is culprit.work))
             before = culprit
             if culprit is None:
                 seconds = 0.0
                 continue
             # Time counts only while this thread runs, so that a pause of the process is not held against the loop.
-            looks, seconds, line = looks + 1, seconds * is_same_stall + slept, culprit.frames[-1].f_lineno
-            is_sure = looks >= (_LOOKS_AT_OTHER if culprit.call is None else _LOOKS_AT_ACTOR) or slept >= _HELD
+            looks, seconds = looks + 1, seconds * is_same_stall + slept
+            line = culprit.frames[-1].f_lineno if culprit.frames else 0
+            is_sure = looks >= (_LOOKS_AT_ACTOR if culprit.call and is_exact else _LOOKS_AT_OTHER) or slept >= _HELD
             if report is None and is_sure:
                 report = _Report(self._describe(culprit, seconds), self._stuck_actors(culprit))
                 share_gil(self, is_needed=True)  # else the report may come after the lease has ended
@@ -181,11 +179,10 @@ class Watchdog:
         """
         if time.monotonic() - self._beaten < 1.25 * _TICK or not self._loop.is_running():
             return None
-        culprit = None
-        for _ in range(_READS):
-            with suppress(SystemError):  # on PyPy, if compiled code has left a frame meanwhile
-                culprit = culprit_of(sys._current_frames().get(self._thread), self._base)
-                break
+        if READS_OTHER_THREADS:
+            culprit = culprit_of(innermost_frames().get(self._thread), self._base)
+        else:
+            culprit = culprit_without_frames(self._loop, self.actors._at_once)
         return culprit if culprit is None or culprit.call is None or culprit.call.owner is self.actors else None
 
     def _stuck_actors(self, culprit: Culprit) -> Sequence[AddressableReference]:
@@ -195,18 +192,13 @@ class Watchdog:
 
     def _describe(self, culprit: Culprit, seconds: float) -> Stall:
         call = culprit.call
-        frames = [frame for frame in culprit.frames if not frame.f_code.co_filename.startswith(_LIBRARY)]
-        frames = frames or culprit.frames
-        stack = [f"{PurePath(one.f_code.co_filename).name}:{one.f_lineno} {one.f_code.co_name}" for one in frames]
-        if len(stack) > 2 * _FRAMES:
-            stack[_FRAMES:-_FRAMES] = ["…"]
         return Stall(
             node_id=str(self.actors.node_id),
             at=time.time() - seconds,
             seconds=seconds,
             method="" if call is None else f"{call.reference.addressable_type}.{call.method}",
             actor="" if call is None else actor_label(call.reference),
-            stack=" > ".join(stack),
+            stack=describe_frames(culprit.frames),
         )
 
     # ------------------------------------------------------------ the threads of one stall
@@ -241,15 +233,17 @@ def _is_same(before: Culprit, line: int, now: Culprit) -> bool:
     """Return whether two samples of the event loop's stack show that the same code is still blocking the loop.
 
     That is the case if both samples are from the same call or callback. It is also the case if they are from two calls
-    of one actor method, and both are at the same line.
+    of one actor method, and both are at the same line, as far as that is known.
 
     Args:
         line: the line that the innermost frame of `before` was running.
     """
-    if before.frames[0] is now.frames[0]:
+    if before.work is now.work:
         return True
     if before.call is None or now.call is None or before.call.method != now.call.method:
         return False
+    if not now.frames:
+        return True
     return before.frames[-1].f_code is now.frames[-1].f_code and line == now.frames[-1].f_lineno
 
 

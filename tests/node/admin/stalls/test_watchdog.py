@@ -1,7 +1,6 @@
 """A thread names what blocks a node's event loop, while it still does."""
 
 import asyncio
-import itertools
 import logging
 import re
 import sys
@@ -11,19 +10,22 @@ import time
 import pytest
 
 from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
+from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
 from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.node.admin.doctor.checks import Verdict, examine
-from orbit_lite.node.admin.stalls import watchdog
 from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from tests import needs
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.pypy]
 
 #: Is set when the log has a stall.
 named = threading.Event()
+#: Is set while the test blocks the loop on purpose.
+blocking = threading.Event()
 
 
 def block():
+    blocking.set()
     assert named.wait(30)
 
 
@@ -84,7 +86,8 @@ class Naming(logging.Handler):
         self.lines = []
 
     def emit(self, record):
-        if "Slow." in (line := record.getMessage()) or " block > " in line:
+        line = record.getMessage()
+        if "Slow." in line or " block > " in line or (blocking.is_set() and "unknown line" in line):
             self.lines.append(line)
             named.set()
 
@@ -92,6 +95,7 @@ class Naming(logging.Handler):
 @pytest.fixture
 def lines():
     named.clear()
+    blocking.clear()
     logger, handler = logging.getLogger("orbit_lite.node.watchdog"), Naming()
     logger.addHandler(handler)
     yield handler.lines
@@ -107,6 +111,7 @@ async def test_the_log_has_type_method_and_stack(lines, key, method, culprit):
         await client.actor(Slow, key).at_once(False)  # the next one takes the fast path
         await client.actor("Slow", key).invoke(method, *[True] * (method == "at_once"))
     stack = rf"test_watchdog.py:\d+ {culprit} > test_watchdog.py:\d+ block > threading.py"
+    stack = stack if READS_OTHER_THREADS else "an unknown line"
     assert re.match(rf"Slow.{culprit} \(Slow:{key}\) blocks the event loop of one: {stack}", lines[0])
 
 
@@ -137,19 +142,6 @@ async def test_doctor_timeline_and_metrics_name_the_method_of_a_task(lines, pyte
     assert (finding.verdict, "@blocking" in finding.fix) == (Verdict.ADVICE, True)
     assert any(lines[0] in event.text for event in events)
     assert {"member": "one", "method": "Slow.in_task"} in stalls
-
-
-async def test_a_stack_that_pypy_cannot_read_is_read_again(lines, monkeypatch):
-    def culprit_of(*arguments):
-        if next(reads) % 2 == 0:
-            raise SystemError("unexpected internal exception: InvalidVirtualRef")
-        return usual(*arguments)
-
-    usual, reads = watchdog.culprit_of, itertools.count()
-    monkeypatch.setattr(watchdog, "culprit_of", culprit_of)
-    async with OrbitNode(port=0, actors=[Slow]) as node:
-        await node.actor(Slow, "a").after_waiting()
-    assert lines[0].startswith("Slow.after_waiting")
 
 
 async def test_many_short_calls_that_block_at_one_line_are_named(lines, monkeypatch):
