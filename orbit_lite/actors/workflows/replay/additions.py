@@ -23,6 +23,8 @@ class Additions:
     def __init__(self) -> None:
         #: The names of the added requests that may run.
         self.proven: set[str] = set()
+        #: How many added requests have ended.
+        self.count = 0
         #: The rows of the added steps that have failed, and from which the code has not gone on.
         self.failed: list[StepRow] = []
 
@@ -43,6 +45,7 @@ class Additions:
         since. If a task receives another outcome, except a timer's, the task has evidently survived its earlier
         failures. So those are removed from the list, as are the failures of the task's ancestors and descendants.
         """
+        self.count += row.is_added
         if row.kind is StepKind.SLEEP:
             return
         self.failed = [
