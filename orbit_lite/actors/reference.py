@@ -771,7 +771,8 @@ class ActorContext(ActorAccess):
         """Send a value to all open runs of this actor, or only to the run whose id is `run`.
 
         The signal is saved together with the running method's changes. Each run keeps the signal until it calls `wait`.
-        If there is no such run, not even an ended one, the method fails, unless it changes the actor's saved data.
+        The method fails if there is no such run, or if that has ended and its last wait for this name got no signal.
+        It does not fail if it changes the actor's saved data.
 
         Args:
             type: the value's type, if the value itself does not show it, as with a generic class.

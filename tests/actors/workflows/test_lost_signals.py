@@ -69,3 +69,88 @@ async def test_a_method_that_saves_the_fact_needs_no_run(node, place):
 
     await node.call(note)
     assert await node.call(read) == ["paid"]
+
+
+def too_late():
+    return pytest.raises(InvocationFailed, match="is too late")
+
+
+@pytest.mark.parametrize("run", [None, "7"])
+@pytest.mark.parametrize("ending", ["timeout", "cancel", "terminate", "race"])
+@virtual_time
+async def test_a_signal_raises_if_the_last_wait_for_its_name_has_ended_without_one(node, run, ending):
+    async def order(me):
+        waits = [asyncio.create_task(paid(me)), asyncio.create_task(me.context.wait("withdrawn"))]
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+
+    async def note(me):
+        me.context.signal("paid", run=run)
+        me.state.notes.append("paid")
+
+    launched = await node.start(order, id="7")
+    await asyncio.sleep(10)
+    if ending == "race":
+        await node.job.tell("withdrawn")
+    elif ending != "timeout":
+        await getattr(launched, ending)()
+    await asyncio.sleep(100)
+    await node.restart()
+
+    with too_late():
+        await node.job.tell("paid", True, run)
+    with too_late():
+        await node.transact(node.job.tell, "paid", True, run)
+    await node.job.tell("comment", True, run)  # nobody has waited for it
+    await node.call(note)
+
+
+@pytest.mark.parametrize("value", [None, False, "receipt"])
+@virtual_time
+async def test_a_signal_that_the_last_wait_has_got_may_come_again(node, value):
+    async def remind(me):
+        await paid(me)
+        await paid(me)
+
+    launched = await node.start(remind)
+    await asyncio.sleep(90)
+    await node.job.tell("paid", value)
+    await launched.result()
+    await node.job.tell("paid", value)
+
+
+@virtual_time
+async def test_among_several_runs_the_wait_that_has_ended_last_counts(node):
+    async def linger(me):
+        await paid(me)
+        await me.context.sleep("1h")
+
+    async def other(me):
+        await me.context.sleep("1m")
+
+    lingering = await node.start(linger, id="unpaid")
+    await asyncio.sleep(100)
+    await node.start(paid, id="paid")
+    await node.job.tell("paid", True, "paid")
+    await lingering.result()
+    await node.job.tell("paid")
+    with too_late():
+        await node.job.tell("paid", True, "unpaid")
+
+    await node.run(paid)
+    await node.run(other)
+    with too_late():
+        await node.job.tell("paid")
+    await node.job.tell("paid", True, "paid")
+
+
+@virtual_time
+async def test_an_open_run_keeps_a_signal_that_comes_between_two_waits(node):
+    async def poll(me):
+        while not await paid(me):
+            await me.context.sleep("1m")
+        return "paid"
+
+    launched = await node.start(poll)
+    await asyncio.sleep(90)
+    await node.job.tell("paid")
+    assert await launched.result() == "paid"
