@@ -93,6 +93,32 @@ def test_least_request_avoids_a_slow_endpoint_until_others_queue_or_its_latency_
     assert service.shares(10) == [0, 10]
 
 
+def test_least_request_prefers_a_quick_endpoint_only_while_it_answers():
+    service = Service(2, "least_request")
+    quick, slow = service.backends
+    quick.note_latency(0.02, 0.0, is_complete=True)
+    slow.note_latency(1.5, 0.0, is_complete=True)
+    for _ in range(3):
+        quick.note_asked(1.0)
+    service.links[0].open_calls = 3
+    assert service.shares(10, now=2.4) == [10, 0]
+    assert service.shares(10, now=2.6) == [0, 10]
+
+    service.links[0].open_calls = 2
+    quick.note_latency(0.02, 2.7, is_complete=True)
+    assert service.shares(10, now=2.8) == [10, 0]
+
+
+def test_least_request_does_not_take_an_open_stream_for_silence():
+    service = Service(2, "least_request")
+    quick, slow = service.backends
+    service.links[0].open_calls = 2
+    quick.note_asked(0.0)
+    quick.note_latency(0.001, 0.001, is_complete=True)
+    slow.note_latency(0.1, 0.1, is_complete=True)
+    assert service.shares(10, now=3.0) == [10, 0]
+
+
 def test_least_request_does_not_take_a_quick_failure_for_speed() -> None:
     service = Service(2, "least_request")
     service.backends[0].note_latency(0.001, 0.0, is_complete=False)
