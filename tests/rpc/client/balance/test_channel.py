@@ -318,6 +318,78 @@ async def test_tls_verifies_the_dns_name_not_its_address(start: Any, monkeypatch
             await BalancedChannel(f"dns:///other:{port}", pool=pool).pick()
 
 
+async def test_a_server_that_falls_silent_does_not_get_all_calls_for_having_been_quick(start):
+    silent, slow = await start("a"), await start("b")
+    async with BalancedChannel([silent.url, slow.url]) as channel:
+        slow.gate.clear()
+        asyncio.get_running_loop().call_later(0.3, slow.gate.set)
+        while not (silent.calls and slow.calls):
+            await who(channel)
+        quick_one, slow_one = channel._group.members.values()
+        quick_one.latency = slow_one.latency / 1000  # however busy this machine is
+        silent.gate.clear()
+        stuck = asyncio.create_task(who(channel))
+        await asyncio.sleep(slow_one.latency + 0.1)
+        assert await who(channel, timeout=20) == "b"
+        silent.gate.set()
+        await stuck
+
+
+@pytest.fixture
+def two_addresses(monkeypatch):
+    """Let each name have two addresses. Nothing is dialled: the tests look only at the channel's endpoints."""
+    look_up = socket.getaddrinfo
+    hosts = ["127.0.0.1", "127.0.0.2"]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: [one for at in hosts for one in look_up(at, *rest)])
+    monkeypatch.setattr("orbit_lite.rpc.client.balance.member.Member.connect", lambda *_: None)
+
+
+async def endpoints_of(target, pool_options=None, **options):
+    async with ConnectionPool(**pool_options or {}) as pool, BalancedChannel(target, pool=pool, **options) as channel:
+        channel._group.pick_now(0.0)
+        while not channel._group.members:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        return [(endpoint.host, endpoint.tls) for endpoint in channel._group.members]
+
+
+@needs.asyncio_loop
+@pytest.mark.usefixtures("two_addresses")
+@pytest.mark.parametrize(
+    "choice",
+    [
+        {"policy": "least_request"},
+        {"service_config": {"loadBalancingConfig": [{"round_robin": {}}]}},
+        {"pool_options": {"pool": PoolConfig(policy="round_robin")}},
+    ],
+)
+async def test_with_a_policy_a_host_name_stands_for_all_its_addresses(choice):
+    assert await endpoints_of("notes.test:1", **choice) == [("127.0.0.1", False), ("127.0.0.2", False)]
+
+
+@needs.asyncio_loop
+@pytest.mark.usefixtures("two_addresses")
+@pytest.mark.parametrize(("scheme", "has_tls"), [("", True), ("https://", True), ("http://", False)])
+async def test_the_addresses_of_a_host_name_have_tls_as_the_name_has(scheme, has_tls):
+    found = await endpoints_of(f"{scheme}notes.test:1", {"ssl": True}, policy="round_robin")
+    assert found == [("127.0.0.1", has_tls), ("127.0.0.2", has_tls)]
+
+
+@pytest.mark.usefixtures("two_addresses")
+@pytest.mark.parametrize(
+    ("target", "options", "hosts"),
+    [
+        ("notes.test:1", {"policy": None, "service_config": {"methodConfig": []}}, ["notes.test"]),
+        ("localhost:1", {}, ["localhost"]),
+        ("grpc-web+http://notes.test:1", {}, ["notes.test"]),
+        ("a.test:1,b.test:1", {}, ["a.test", "b.test"]),
+        ("notes.test:1", {"pool_options": {"proxy": "http://127.0.0.1:1"}}, ["notes.test"]),
+    ],
+)
+async def test_other_host_names_remain_one_server(target, options, hosts):
+    found = await endpoints_of(target, **{"policy": "round_robin", **options})
+    assert [host for host, _ in found] == hosts
+
+
 def test_a_dns_name_needs_three_slashes() -> None:
     with pytest.raises(ParseError, match="three slashes"):
         BalancedChannel("dns://ledger:50051")
