@@ -12,11 +12,12 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from types import GetSetDescriptorType, MemberDescriptorType
-from typing import Any, cast, get_type_hints
+from typing import Any, cast
 
+from orbit_lite._base.annotations import UNRESOLVED, hint_in
 from orbit_lite.actors.model.json_values import json_copy
 from orbit_lite.actors.saved_names import saved_name
-from orbit_lite.actors.values.fields import hint_of
+from orbit_lite.actors.values.fields import ALWAYS_KNOWN, hint_of
 from orbit_lite.actors.values.forms import form_of
 from orbit_lite.actors.values.texts import TEXTS
 from orbit_lite.errors import OrbitError, quote
@@ -127,8 +128,8 @@ def _annotation(cls: type, how: str) -> Any:
         return _TYPES.get(how, Any)
     if (hint := hint_of(cls, how[1:], None)) is not None:
         return hint
-    with suppress(NameError, TypeError):
-        return get_type_hints(inspect.getattr_static(cls, "__init__")).get(how[1:], Any)
+    with suppress(*UNRESOLVED):
+        return hint_in(inspect.getattr_static(cls, "__init__"), how[1:], ALWAYS_KNOWN)
     return Any
 
 

@@ -14,10 +14,11 @@ from dataclasses import MISSING, dataclass
 from types import MemberDescriptorType
 from typing import Any, ClassVar, Final, get_args, get_origin
 
+from orbit_lite._base.annotations import annotations_of
 from orbit_lite.actors.state import StateType, sets_state
 from orbit_lite.actors.turns.declared import Declared
 from orbit_lite.actors.values.build import conversion_of
-from orbit_lite.actors.values.fields import annotations_of, hint_of
+from orbit_lite.actors.values.fields import hint_of
 from orbit_lite.actors.values.record import Upgrade
 from orbit_lite.errors import ConfigurationError
 

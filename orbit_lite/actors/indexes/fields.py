@@ -30,13 +30,14 @@ from types import UnionType
 from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get_origin
 from uuid import UUID
 
+from orbit_lite._base.annotations import annotations_of
 from orbit_lite.actors.model.limits import LONGEST_INDEX_KEY
 from orbit_lite.actors.state import BadState, StateCodec, StateType
 from orbit_lite.actors.store.keys import Keys, keys_of
 from orbit_lite.actors.values.base import STATE, Run, refused
 from orbit_lite.actors.values.build import conversion_of
 from orbit_lite.actors.values.changes.upgrades import has_had, owners_of
-from orbit_lite.actors.values.fields import annotations_of, fields_of, hint_of, is_message, is_record
+from orbit_lite.actors.values.fields import fields_of, hint_of, is_message, is_record
 from orbit_lite.actors.values.plain import Misfit
 from orbit_lite.actors.values.record import pack, unpack, with_stamp
 from orbit_lite.config import suggestion

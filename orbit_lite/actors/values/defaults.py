@@ -23,9 +23,9 @@ from functools import lru_cache, partial
 from types import CodeType, FunctionType, NoneType
 from typing import Any, get_origin
 
+from orbit_lite._base.annotations import annotations_of
 from orbit_lite.actors.values.fields import (
     Field,
-    annotations_of,
     config_of,
     fields_of,
     hooks_of,

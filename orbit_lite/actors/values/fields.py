@@ -11,11 +11,14 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import MISSING
 from types import UnionType
-from typing import Annotated, Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin
 
+from orbit_lite._base.annotations import annotations_of, resolve, type_parameters
 from orbit_lite.errors import ConfigurationError
 
 _LIBRARIES = ("attr", "collections", "dataclasses", "enum", "pydantic")
+#: Json is a recursive alias, so its name must resolve in every module.
+ALWAYS_KNOWN = {"Json": Any}
 
 
 class Field(NamedTuple):
@@ -124,18 +127,6 @@ def users_function(member: Any) -> Callable[..., Any] | None:
     return None if is_generated or library in _LIBRARIES or library.startswith("namedtuple_") else function
 
 
-def annotations_of(cls: type) -> dict[str, Any]:
-    """Return the annotations of a class, without those that it inherits.
-
-    Since Python 3.14, annotations are evaluated on demand, and can no longer be read from the class's `__dict__`.
-    """
-    if sys.version_info >= (3, 14):
-        import annotationlib  # noqa: PLC0415
-
-        return annotationlib.get_annotations(cls, format=annotationlib.Format.FORWARDREF)
-    return dict(vars(cls).get("__annotations__", {}))
-
-
 def hint_of(annotation: Any, name: str, otherwise: Any = Any, *, include_extras: bool = False) -> Any:
     """Return the annotation of one attribute of a class, with the class's type arguments filled in.
 
@@ -145,11 +136,9 @@ def hint_of(annotation: Any, name: str, otherwise: Any = Any, *, include_extras:
     for base, arguments in _bases(annotation):
         if name in (own := annotations_of(base)):
             module = getattr(sys.modules.get(base.__module__), "__dict__", {})
-            parameters = {parameter.__name__: parameter for parameter in getattr(base, "__type_params__", ())}
-            names = {"Json": Any, **vars(base), **module, base.__name__: base, **parameters}
-            holder = type("Holder", (), {"__annotations__": {name: own[name]}})
+            names = {**ALWAYS_KNOWN, **vars(base), **module, base.__name__: base, **type_parameters(base)}
             try:
-                hint = get_type_hints(holder, module, names, include_extras)[name]
+                hint = resolve(own[name], names, include_extras=include_extras, of_class=True)
             except NameError as error:
                 problem = f"{base.__name__}.{name}: {error}; define it at the top level of the module"
                 raise ConfigurationError(problem) from error

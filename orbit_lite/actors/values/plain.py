@@ -9,9 +9,10 @@ import sys
 from collections import abc
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from types import NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin, get_type_hints
+from types import NoneType, UnionType
+from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin
 
+from orbit_lite._base.annotations import resolve
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json
 from orbit_lite.model.json import kind_of
@@ -101,9 +102,8 @@ class Named:
 
     def value(self) -> Any:
         """Return the annotation that the name stands for. Raises ConfigurationError if the name is undefined."""
-        holder, names = SimpleNamespace(__annotations__={"": self.name}), sys.modules.get(self.module)
         try:
-            hint = get_type_hints(holder, getattr(names, "__dict__", {}), {}, include_extras=True)[""]
+            hint = resolve(self.name, getattr(sys.modules.get(self.module), "__dict__", {}))
         except NameError as error:
             raise ConfigurationError(f"{error}; define it at the top level of {self.module}") from error
         return self.prepare(getattr(hint, "__value__", hint) if get_origin(hint) is None else hint, self.module)

@@ -29,7 +29,7 @@ from orbit_lite.actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite.actors.turns.declared import Misuse
 from orbit_lite.actors.turns.writers import Turns
 from orbit_lite.actors.values.changes.stamps import INPUT
-from orbit_lite.actors.values.forms import Form, form_of, result_form
+from orbit_lite.actors.values.forms import Form, UnresolvedResult, form_of, result_form
 from orbit_lite.actors.workflows.declaring import is_workflow
 from orbit_lite.actors.workflows.guards import current_run_id, current_workflow
 from orbit_lite.actors.workflows.handle import Target, WorkflowRun
@@ -259,13 +259,13 @@ def step(
         if timeout is not None and timeout > LONGEST_SHARED_STEP and place in _TRANSACTIONS:
             raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
         kind = StepKind.STEP
-        form = _form_of_step(name, args[0] if args and place is Place.TRANSACTION else function)
+        form, problem = _form_of_step(name, args[0] if args and place is Place.TRANSACTION else function)
         if named and place is Place.TRANSACTION:
             call, callee = _bind(place, partial(_transact_with, partial(function, **preset)), args, named, instance)
         else:
             call, callee = _bind(place, function, args, keywords, instance)
         pause = max(0.0, seconds_of(backoff, "backoff"))
-        work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee, function)
+        work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee, function, problem)
 
     request = replay.maker.make(kind, name)
     request.form = form
@@ -328,15 +328,17 @@ def _place_of(function: Any, context: Any, instance: object) -> Place:
     return Place.CALL if is_call else Place.OUTSIDE
 
 
-def _form_of_step(name: str, function: Any) -> Form | None:
-    """Return the converter between a step's result and JSON, by the function's annotation; None for plain JSON.
+def _form_of_step(name: str, function: Any) -> tuple[Form | None, str]:
+    """Return the converter between a step's result and JSON (None for plain JSON), and the step's `problem`.
 
-    Raises Misuse if results of that type cannot be saved.
+    Raises Misuse if results of the annotated type cannot be saved.
     """
     if getattr(function, "__qualname__", "") == "ActorRef.invoke":
-        return None
+        return None, ""
     try:
-        return result_form(function)
+        return result_form(function), ""
+    except UnresolvedResult as error:
+        return None, f"the step {name!r} has not run: {error.message}"
     except ConfigurationError as error:
         raise Misuse(f"the result of the step {name!r} cannot be saved: {error.message}") from error
 

@@ -45,7 +45,7 @@ from orbit_lite.actors.workflows.replay.mismatches import OTHER_UUID, Mismatch, 
 from orbit_lite.actors.workflows.replay.outcomes import Outcomes, Results
 from orbit_lite.actors.workflows.replay.patches import Patches
 from orbit_lite.actors.workflows.replay.queued_calls import OwnCalls
-from orbit_lite.actors.workflows.replay.requests import LIMIT, Request, id_of, named
+from orbit_lite.actors.workflows.replay.requests import LIMIT, Request, Step, id_of, named
 from orbit_lite.actors.workflows.replay.tasks.loop import WorkflowLoop
 from orbit_lite.actors.workflows.replay.tasks.onsets import chain_of
 from orbit_lite.actors.workflows.replay.tasks.timeline import Cause, Timeline
@@ -295,6 +295,8 @@ class Replay:
         if row is not None and row.is_outcome:
             self._outcomes.add(request, row)
             return
+        if type(request.work) is Step and request.work.problem:
+            self.mismatch = self.mismatch or Mismatch(request.work.problem)
         if row is None:
             waiting = self.pending
             if self.uuids.unsaved:

@@ -53,6 +53,8 @@ class Step:
     callee: AddressableReference | None = None
     #: The function that the workflow has given, if any.
     function: object = None
+    #: Why it must not run, if its return annotation cannot be resolved. Its run then pauses, unless it has an outcome.
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
