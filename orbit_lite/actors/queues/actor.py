@@ -91,7 +91,6 @@ class QueueActor:
         #: The `Pace.turns` that `_scheduler` agrees with. A turn that is rolled back leaves the two different.
         self._scheduler_version: int | None = None
         #: Whether the queue had tickets when it was loaded. They may come from a restored backup whose work is paused.
-        self._has_old_runs = False
         #: The ids of the tickets whose grants are under way.
         self._granting: set[str] = set()
         self._next_check = 0.0
@@ -139,7 +138,7 @@ class QueueActor:
         for notification in notifications:
             await self._apply(notification)
 
-        is_held = self._has_old_runs and await self._is_held_by_restore()
+        is_held = await self._batcher.is_cluster_paused()
         granted, due = await scheduler.grant(0 if is_held else _MAX_GRANTS - len(self._granting))
         scheduler.save()
         if granted or news:
@@ -163,7 +162,6 @@ class QueueActor:
     async def _load(self) -> None:
         self._scheduler = Scheduler(Table(Spaces(self._turns.activation, self._turns)))
         await self._scheduler.load()
-        self._has_old_runs = bool(self._scheduler.summary.depth or self._scheduler.holders)
 
     async def _apply(self, notification: Notification) -> None:
         ticket = notification.ticket
@@ -185,11 +183,6 @@ class QueueActor:
         arguments = json.dumps(["wake", ticket.run])
         due = self._scheduler.now + _MIN_CHECK_INTERVAL
         self._turns.schedule(LaterCall(ticket.id, actor_from_text(ticket.actor), WORKFLOW, arguments, due))
-
-    async def _is_held_by_restore(self) -> bool:
-        if self._batcher.ask_if_held is not None:
-            return await self._batcher.ask_if_held()
-        return self._batcher.is_held()
 
     def _schedule_tick(self, due: float, *, is_tick: bool) -> None:
         """Schedule the queue's next tick, unless an earlier tick is scheduled.

@@ -57,7 +57,7 @@ class Batcher:
         find_queue: returns the queue with a name, if this node's code declares it.
 
     Attributes:
-        is_held: returns whether the work from a restored backup is still paused. The node replaces this function.
+        is_held: returns whether a restore has paused the cluster. The node replaces this function.
         ask_if_held: an async function that is used instead of `is_held`, if set. It is set in the node's extra shards,
             which must ask shard 0 for the answer.
         long_queues: the names of the queues whose last reply said that waiting runs can expect a long wait.
@@ -74,6 +74,15 @@ class Batcher:
         self._serial = 0
         #: By queue. A queue is here for as long as a task sends to it.
         self._pending: dict[str, list[_Pending]] = {}
+
+    async def is_cluster_paused(self) -> bool:
+        """Return whether a restore has paused the cluster. Call it only for an active actor. Raises OrbitError."""
+        if self.ask_if_held is None:
+            return self.is_held()
+        is_paused = await self.ask_if_held()
+        if not is_paused:  # a cluster that runs is never paused again
+            self.ask_if_held = None
+        return is_paused
 
     def next_serial(self) -> int:
         """Return the next serial number for a ticket (a run's entry in a queue).

@@ -6,6 +6,7 @@ import os
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cache, partial
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
     from orbit_lite.node.services.remote import Remote
     from orbit_lite.raft import Configuration
     from orbit_proto.orbit import lite
+
+#: How many runs and scheduled calls a refusal names.
+_NAMED_REPEATS = 10
 
 
 @click.command(short_help="Create a cluster's first node from a backup.")
@@ -79,7 +83,8 @@ def restore(
     FILE may be the folder of `backup --follow`. Without a zone, --until is in local time.
 
     With --actor or --type, no directory is created. Instead, the chosen actors from the backup replace the same actors
-    in the running cluster.
+    in the running cluster. That cluster is not paused, so if they have open runs or due calls, you must give
+    --no-paused.
     """
     from orbit_lite.node.backup.until import Until
 
@@ -93,7 +98,10 @@ def restore(
     wanted = Until.parse(until) if until is not None else Until() if file.is_dir() else None
     if types or actors:
         chosen = chosen_actors(types, actors, key_kind, node)
-        return _restore_actors(file, wanted, types, chosen, node, is_confirmed=yes, as_json=as_json)
+        may_repeat = options["paused"] is False
+        return _restore_actors(
+            file, wanted, types, chosen, node, may_repeat=may_repeat, is_confirmed=yes, as_json=as_json
+        )
     restore_node(file, wanted, as_json=as_json, **options)
     return 0
 
@@ -235,12 +243,14 @@ def _restore_actors(
     actors: Sequence[str],
     node: Remote,
     *,
+    may_repeat: bool,
     is_confirmed: bool,
     as_json: bool,
 ) -> int:
     """Import the chosen actors from a backup into the running cluster, and return the exit status.
 
-    Nothing changes unless `is_confirmed` is true, or the user confirms at a prompt.
+    Nothing changes unless `is_confirmed` is true, or the user confirms at a prompt. Without `may_repeat`, actors are
+    refused whose work the cluster would do again.
     """
     from orbit_lite.model.actor_text import actor_to_text
     from orbit_lite.node.admin.data import client, offline
@@ -257,6 +267,8 @@ def _restore_actors(
     with offline.scratch_file() as lines:
         with seekable(file) as source, Meter(as_json=as_json) as meter, open_moment(source, until, meter) as moment:
             time, absent = moment.text, offline.export_moment(moment, types, actors, lines, meter)
+        if not may_repeat:
+            _refuse_repeats(lines)
         if absent:
             run(client.download(node, (), [*map(actor_to_text, absent)], refuse_absent))
         name = f"the backup of {time.partition(' (')[0]}"
@@ -272,7 +284,10 @@ def _restore_actors(
                 ("replaces", f"{plan.existing:,} that the cluster has now"),
             ]
             print_pairs(pairs + [("deletes", f"{actor}, which did not exist then") for actor in absent])
-            is_confirmed = is_confirmed or confirm("Change the running cluster?")
+            if not is_confirmed:
+                is_confirmed = confirm("Change the running cluster?")
+                if is_confirmed and not may_repeat:  # more calls may be due by now
+                    _refuse_repeats(lines)
         imported = run(send()).imported if is_confirmed else 0
     if as_json:
         counts = {"actors": plan.actors, "existing": plan.existing, "imported": imported}
@@ -280,6 +295,21 @@ def _restore_actors(
     elif is_confirmed:
         print(f"\nrestored {imported:,} of {plan.actors:,}")
     return 0 if is_confirmed else Problem("nothing was changed", hint="--yes does it").show(as_json=as_json)
+
+
+def _refuse_repeats(export: Path) -> None:
+    """Raise ConfigurationError if an import of these actors might repeat their runs or scheduled calls."""
+    from orbit_lite.node.admin.data.repeats import repeats_in
+
+    repeats = repeats_in(export)
+    named = list(islice(repeats, _NAMED_REPEATS))
+    if more := sum(1 for _ in repeats):
+        named.append(f"{more:,} more")
+    if named:
+        raise ConfigurationError(
+            f"this work may have been done since the backup, and would be done again at once: {', '.join(named)}. "
+            "Nothing was changed; --no-paused restores it all the same"
+        )
 
 
 @click.command(short_help="Let scheduled calls and runs go on after a restore.")

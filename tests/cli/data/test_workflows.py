@@ -264,16 +264,20 @@ async def test_parents_and_children_go_on_after_restores(orbit, tmp_path, monkey
         assert (await ask("backup", tmp_path / "backup")).status == 0
         await child.sign()
         assert await run.result() == 500
-        assert (await ask("restore", tmp_path / "backup", "--actor", "Parcel:parent", "--yes")).status == 0
+        assert (
+            await ask("restore", tmp_path / "backup", "--actor", "Parcel:parent", "--yes", "--no-paused")
+        ).status == 0
         assert await run.result() == 500
     assert (
         await asyncio.to_thread(orbit, "restore", tmp_path / "backup", "--data-dir", tmp_path / "new", "--paused")
     ).status == 0
     async with OrbitNode(port=0, data_dir=tmp_path / "new", actors=[Parcel]) as node:
-        assert await node.actor(Parcel, "new").forward("other", 1) == 1
+        new = await node.launch(node.actor(Parcel, "new").forward, "other", 1)
         await node.get_run(node.actor(Parcel, "parent").forward, "r").cancel()
         [restored] = [one async for one in node.runs(node.actor(Parcel, "child").send)]
+        assert (await asker(orbit, node)("resume")).status == 0
         await until(restored, "cancelled")
+        assert await new.result() == 1
 
 
 async def test_a_failed_run_with_a_key_is_exported_and_imported(orbit, tmp_path, monkeypatch):

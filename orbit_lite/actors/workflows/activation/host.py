@@ -34,6 +34,7 @@ from orbit_lite.actors.runs.failure_flags import run_call_name
 from orbit_lite.actors.runs.links import Ticket
 from orbit_lite.actors.runs.rows import RunRow, StepRow, full_name
 from orbit_lite.actors.runs.spaces import RunRows
+from orbit_lite.actors.runs.states import RunState
 from orbit_lite.actors.turns.writers import Turns
 from orbit_lite.actors.workflows.activation.contention import Contention
 from orbit_lite.actors.workflows.activation.effects import WrittenEffects
@@ -220,6 +221,13 @@ class RunHost(RunWriter):
         recoveries = self.engine.recoveries
         due = recoveries.due(self.now(), since, self.engine.backlog, may_be_dormant=self.is_on_loop)
         self.schedule(run_call_name(run_id), due, "recover", run_id)
+
+    def wake_after_pause(self, run: RunRow) -> None:
+        """Let a run go on once the cluster's pause ends. The call is due at once, but a paused cluster makes none."""
+        if run.status is RunState.PAUSED:  # it was woken for its cancellation; see `Operations.when_due`
+            self.schedule(run_call_name(run.id), self.now(), "recover", run.id)
+        else:
+            self.schedule_look(run.id, self.now())
 
     # ------------------------------------------------------------ steps in other processes
 

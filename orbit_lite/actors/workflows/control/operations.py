@@ -15,7 +15,7 @@ from orbit_lite.actors.model.json_values import json_copy
 from orbit_lite.actors.runs.failure_flags import failure_flag_of
 from orbit_lite.actors.runs.problems import Problem, problem_of_waiting
 from orbit_lite.actors.runs.reading import saved_run
-from orbit_lite.actors.runs.rows import RunRow, RunView
+from orbit_lite.actors.runs.rows import CANCEL, RunRow, RunView
 from orbit_lite.actors.runs.spaces import open_runs
 from orbit_lite.actors.runs.states import ENDED, RunState
 from orbit_lite.actors.turns.scope import scope_of
@@ -54,6 +54,7 @@ from orbit_lite.model.records import FAILED_RUN
 
 #: The answer to a parent that stops its child. The parent only looks whether that is still spreading.
 _NO_VIEW = cast(RunView, {})
+_CLUSTER_IS_PAUSED = "the cluster is paused since a restore: `orbit-lite resume` lets the run go on"
 
 
 class Operations:
@@ -164,6 +165,8 @@ class Operations:
     async def _status(self, run: RunRow) -> RunView:
         """Return a run's state for a caller, with an up-to-date message (`problem`) on what the run waits for."""
         services = self._services
+        if run.status not in (*ENDED, RunState.PAUSED) and await self._host.engine.batcher.is_cluster_paused():
+            return {**run.view(), "problem": _CLUSTER_IS_PAUSED}
         if run.status is RunState.QUEUED:
             return {**run.view(), "problem": await services.queueing.problem(run)}
         execution = self._executions.by_run.get(run.id)
@@ -276,7 +279,9 @@ class Operations:
         elif run.is_claim:
             pass
         elif run.status is RunState.PAUSED:
-            if not await self.steering.try_code(run):  # this call may have replaced its failure flag
+            if is_recovery and await self._host.rows.first_signal(run, CANCEL):  # its cancellation was put off
+                self._executions.wake(run_id)
+            elif not await self.steering.try_code(run):  # this call may have replaced its failure flag
                 self._host.record(failure_flag_of(self._host.reference, run))
         elif run.status in ENDED:
             if await expire(self._host, run, has_state=not isinstance(self._host.turns.state.value, NoState)):

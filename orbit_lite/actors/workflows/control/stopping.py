@@ -108,7 +108,8 @@ class Spreading:
         ended = {row.number for row in rows if not row.is_outcome and (row.child or row.kind is StepKind.STEP)}
         if ended and stop.action is Action.CANCEL and run.status not in ENDED:
             is_lost = execution is None and run.status is RunState.RUNNING
-            if is_seen and not is_lost and run.status is not RunState.PAUSED:
+            is_paused = run.status is RunState.PAUSED or await host.engine.batcher.is_cluster_paused()
+            if is_seen and not is_lost and not is_paused:
                 ended = {row.number for row in rows if row.status is StepState.CANCELLED}
             else:
                 ended -= await self._spared(run, rows, cancel or self._cancel_row(rows, came))

@@ -191,7 +191,7 @@ class Execution:
         in_flight.add(presence, is_begun=True)
         try:
             rows: list[StepRow] = []
-            if self._origin is Origin.NEW:
+            if self._origin is Origin.NEW and not await host.engine.batcher.is_cluster_paused():
                 self.run = host.rows.accepted_run(self._run_id)
             if self.run is None:
                 while await host.turn(partial(self._load, rows), is_durable=self._origin is Origin.LOST):
@@ -219,7 +219,7 @@ class Execution:
         """Read the run's row into `self.run`, and its step rows into `rows`. This runs in a turn of the run's actor.
 
         Return True if loading is unfinished, so that this method must be called again in a later turn. `self.run` stays
-        None if the run must not execute now, as when it has ended or is queued.
+        None if the run must not execute now, as when it has ended, or the cluster is paused.
         """
         host = self._host
         services = self._services
@@ -228,6 +228,10 @@ class Execution:
             self._leave()
             return False
         if (self._origin is Origin.INTERRUPTED and run.status is RunState.PAUSED) or await self._is_elsewhere(run):
+            self._leave()
+            return False
+        if await host.engine.batcher.is_cluster_paused():
+            host.wake_after_pause(run)
             self._leave()
             return False
         if self._origin is not Origin.NEW:
