@@ -12,6 +12,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 from orbit_lite.actors.actor_config import ActorConfig
 from orbit_lite.actors.backlog.waits import is_accepted_work
 from orbit_lite.actors.call import current_call
+from orbit_lite.actors.calls.due_time import current_due
 from orbit_lite.actors.system import threads_of
 from orbit_lite.actors.threads import Lane, NotBegun, StepJobs, Threads, current_step, still_waiting
 from orbit_lite.actors.turns.declared import Misuse
@@ -77,7 +78,9 @@ def wrap_for_worker(function: Any, name: str, *, annotated: Any) -> Callable[...
             step = None  # it does more than this call
         try:
             asked = Call(function, args, keywords, None if step is None else annotated)
-            work = WorkerCall(name, asked, current_key(), note_key_read, is_accepted=is_accepted_work())
+            work = WorkerCall(
+                name, asked, current_key(), note_key_read, due=current_due(), is_accepted=is_accepted_work()
+            )
             if threads is not None:
                 return await _run(threads, work, step)
             with closing(Threads(ActorConfig())) as threads:  # no node runs in this event loop

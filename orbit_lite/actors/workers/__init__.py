@@ -21,6 +21,8 @@ from orbit_lite.errors import ConfigurationError
 
 #: In a worker, returns the `step_key()` of the running function; empty outside a step.
 worker_step_key: ContextVar[Callable[[], str]] = ContextVar("orbit_lite.worker_step_key", default=str)
+#: In a worker, the `due_time()` of the running function in Unix milliseconds, if it has one.
+worker_due: ContextVar[int | None] = ContextVar("orbit_lite.worker_due", default=None)
 #: Is set while this process is a worker that imports the program.
 is_importing = threading.Event()
 #: Is set while this process is a worker whose function belongs to a step or a scheduled call.

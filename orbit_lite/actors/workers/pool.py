@@ -152,12 +152,20 @@ class WorkerCall:
         call: the function and its arguments.
         step_key: the idempotency key that `step_key()` returns in the worker.
         on_key_read: is called as soon as the function has called `step_key()`.
+        due: the time that `due_time()` returns in the worker, in Unix milliseconds.
         is_accepted: whether the function runs for work that the cluster has already accepted: a workflow's step or a
             scheduled call.
     """
 
     def __init__(
-        self, name: str, call: Call, step_key: str, on_key_read: Callable[[], None], *, is_accepted: bool
+        self,
+        name: str,
+        call: Call,
+        step_key: str,
+        on_key_read: Callable[[], None],
+        *,
+        due: int | None,
+        is_accepted: bool,
     ) -> None:
         try:
             self._call, self._modules = pack_call(tuple(call))
@@ -166,6 +174,7 @@ class WorkerCall:
         self._name = name
         self._annotated = call.annotated
         self._step_key = step_key
+        self._due = due
         self._on_key_read = on_key_read
         self._is_accepted = is_accepted
         self._is_patient = current_patience.get() is not None
@@ -216,7 +225,7 @@ class WorkerCall:
     def _call_in(self, worker: _Worker) -> Any:
         levels = logs.levels()
         new_levels = None if levels == worker.levels else levels
-        request = self._call, self._step_key, (self._is_accepted, self._is_patient), new_levels
+        request = self._call, (self._step_key, self._due), (self._is_accepted, self._is_patient), new_levels
         worker.levels = levels
         began = time.monotonic()
         try:

@@ -21,7 +21,14 @@ from orbit_lite._base.system.signals import HANG_UP, TERMINATE, handling
 from orbit_lite.actors.patience import Patience, current_patience
 from orbit_lite.actors.step_results import write_step_result
 from orbit_lite.actors.values.forms import result_form
-from orbit_lite.actors.workers import NodeAddress, has_accepted_work, is_importing, own_node, worker_step_key
+from orbit_lite.actors.workers import (
+    NodeAddress,
+    has_accepted_work,
+    is_importing,
+    own_node,
+    worker_due,
+    worker_step_key,
+)
 from orbit_lite.actors.workers.exceptions import pack_error
 from orbit_lite.actors.workers.forks import ForkRelay
 from orbit_lite.actors.workers.logs import Forwarder, set_levels
@@ -106,13 +113,15 @@ def _load(
 def _call(
     read_key: Callable[[str], str],
     call: bytes,
-    step_key: str,
+    step: tuple[str, int | None],
     kind: tuple[bool, bool],
     levels: dict[str, int] | None,
 ) -> _Outcome:
     if levels is not None:
         set_levels(levels)
+    step_key, due = step
     worker_step_key.set(partial(read_key, step_key))
+    worker_due.set(due)
     is_accepted, is_patient = kind
     if is_accepted:
         has_accepted_work.set()

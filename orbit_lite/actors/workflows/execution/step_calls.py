@@ -49,7 +49,7 @@ class StepCall(ActorCall):
     Unlike a real call, it does not occupy the run's actor. So the actors that the step calls may call that actor back.
     """
 
-    __slots__ = ("holds_actors", "source")
+    __slots__ = ("due", "holds_actors", "source")
 
     #: The `Ledger.name_of` the step, and the number of the attempt.
     source: tuple[str, int]

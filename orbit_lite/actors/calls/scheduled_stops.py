@@ -1,0 +1,138 @@
+"""Saves the stops of scheduled calls, and makes this node's next attempt at a call wait for them; see `model.stops`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from orbit_lite.actors.calls.cell import Surroundings
+from orbit_lite.errors import OrbitError, StateUnavailable, StateUnknown
+from orbit_lite.model.records import ANSWERS_KEPT, Records
+from orbit_lite.model.stops import NO_STOP, Stop
+
+_log = logging.getLogger("orbit_lite.records")
+
+#: The number and the due time of a scheduled call.
+Delivery = tuple[int, int]
+
+#: Seconds for which an error waits until its stop is saved, and between two tries to save that.
+PAUSE: Final = 1.0
+#: Milliseconds for which a lost attempt can be resumed. The rest of the answers' lifetime is for the attempt to run.
+_RESUMABLE_MS: Final = int(1000 * ANSWERS_KEPT / 2)
+
+
+class Stops:
+    """Orders the attempts at each scheduled call on this node, and the tasks that save their stops.
+
+    Attributes:
+        may_save: returns whether all members read stops.
+    """
+
+    def __init__(self, shared: Surroundings) -> None:
+        self.may_save: Callable[[], bool] = lambda: True
+        self._shared = shared
+        #: For each scheduled call, the tasks that save its stops, and then its attempts, oldest first.
+        self._tasks: dict[Delivery, list[asyncio.Task[Any]]] = {}
+
+    def add_attempt(self, delivery: Delivery, task: asyncio.Task[Any]) -> None:
+        """Put the task of an attempt behind all earlier tasks."""
+        self._tasks_with(delivery, task).append(task)
+
+    def begin_saving(self, delivery: Delivery, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that saves a stop. The attempts that have not begun wait for it."""
+        task = self._shared.spawn(work, f"save the stop of scheduled call {delivery[0]}")
+        self._tasks_with(delivery, task).insert(0, task)
+        return task
+
+    async def wait_for_earlier(self, delivery: Delivery) -> bool:
+        """In the task of an attempt, wait until all earlier tasks have ended. Return whether there were any."""
+        tasks = self._tasks[delivery]
+        attempt = asyncio.current_task()
+        has_waited = False
+        while tasks[0] is not attempt:
+            await asyncio.wait([tasks[0]])
+            has_waited = True
+        return has_waited
+
+    def _tasks_with(self, delivery: Delivery, task: asyncio.Task[Any]) -> list[asyncio.Task[Any]]:
+        """Return the list to which the caller adds `task`. The task leaves it when it ends."""
+
+        def forget(_: object) -> None:
+            tasks.remove(task)
+            if not tasks:
+                del self._tasks[delivery]
+            if not task.cancelled():
+                task.exception()  # nobody may be waiting for it
+
+        tasks = self._tasks.setdefault(delivery, [])
+        task.add_done_callback(forget)
+        return tasks
+
+
+class StopWriter:
+    """Saves the stops of one method in one attempt."""
+
+    def __init__(self, stops: Stops, records: Records, delivery: Delivery) -> None:
+        self._stops = stops
+        self.records = records
+        self.delivery = delivery
+        self._provisional = NO_STOP
+        self._announcement: asyncio.Task[None] | None = None
+        self._is_announced = False
+        self._is_counted = False
+
+    def announce(self, attempt: str) -> asyncio.Task[None] | None:
+        """Begin to save the provisional stop, and return the task that does so. Return None if it needs no saving."""
+        if self._is_announced or not self._stops.may_save():
+            return None
+        if self._announcement is None or self._announcement.done():
+            if self._provisional is NO_STOP:
+                self._provisional = Stop.provisional(attempt, self.records.now() + _RESUMABLE_MS)
+            self._announcement = self._stops.begin_saving(self.delivery, self._announce())
+        return self._announcement
+
+    async def _announce(self) -> None:
+        try:
+            await self.records.save_stop(*self.delivery, self._provisional, replaces=NO_STOP, is_fresh=False)
+        except StateUnknown as error:  # the request that waits for this has not begun
+            raise StateUnavailable(error.message) from error
+        self._is_announced = True
+
+    async def count_attempt(self) -> None:
+        """Make the next attempt a retry, even after a crash. Release 0.15.0 reads a stop only before a retry."""
+        if not self._is_counted:
+            try:
+                await self.records.count_attempt(*self.delivery)
+            except StateUnknown as error:
+                raise StateUnavailable(error.message) from error
+            self._is_counted = True
+
+    async def save(self, stop: Stop) -> bool:
+        """Begin to save a final stop, which outlasts an outage. Return whether it was saved within a moment."""
+        return await self._write(stop, replaces=None)
+
+    async def withdraw(self) -> None:
+        """Take the provisional stop back, since the attempt has changed nothing. A callee's final stop stays."""
+        if self._provisional is not NO_STOP:
+            await self._write(NO_STOP, replaces=self._provisional)
+
+    async def _write(self, stop: Stop, *, replaces: Stop | None) -> bool:
+        async def write() -> None:
+            if self._announcement is not None:
+                await asyncio.wait([self._announcement])
+            while True:
+                try:
+                    await self.records.save_stop(*self.delivery, stop, replaces=replaces)
+                except OrbitError as error:
+                    _log.debug("the stop of scheduled call %d is not saved yet: %s", self.delivery[0], error)
+                    await asyncio.sleep(PAUSE)
+                else:
+                    return
+
+        if not self._stops.may_save():
+            return False
+        task = self._stops.begin_saving(self.delivery, write())
+        await asyncio.wait([task], timeout=PAUSE)
+        return task.done()
