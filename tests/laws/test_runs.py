@@ -59,8 +59,7 @@ class Account:
         return self.state.cents
 
 
-async def test_the_retry_of_a_scheduled_call_repeats_only_the_calls_that_have_changed_nothing(make_node):
-    seen, is_done = [], asyncio.Event()
+async def test_a_scheduled_call_that_fails_after_a_change_on_another_node_is_parked(make_node):
 
     @actor("Bonus")
     class Bonus:
@@ -71,17 +70,16 @@ async def test_the_retry_of_a_scheduled_call_repeats_only_the_calls_that_have_ch
             self.context.later("pay")
 
         async def pay(self) -> None:
-            account = self.context.actor(Account, "ann")
-            seen.append((await account.credit(0), await account.credit(500)))
-            if len(seen) == 1:
-                raise ConnectionError("the mail server is down")
-            is_done.set()
+            await self.context.actor(Account, "ann").credit(500)
+            raise ConnectionError("the mail server is down")
+
+        async def is_parked(self) -> bool:
+            return [call.at for call in await self.context.recorded()] == [None]
 
     async with make_node(0, Account) as first, make_node(1, Bonus) as second:
         await until_acquainted(first, second)
         await first.actor(Bonus, "ann").promise()
-        await is_done.wait()
-        assert seen == [(0, 500), (500, 500)]
+        await until(first.actor(Bonus, "ann").is_parked)
         assert await first.actor(Account, "ann").credit(0) == 500
 
 
