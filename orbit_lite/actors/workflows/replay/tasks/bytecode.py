@@ -78,8 +78,8 @@ def cleanup_lines(code: CodeType) -> dict[int, set[Block]]:
 class _ControlFlow:
     """The control flow graph of a function's bytecode. Instructions are identified by their index.
 
-    CPython finds an exception handler in a table, and begins it with PUSH_EXC_INFO. PyPy names the handler in a SETUP
-    instruction.
+    CPython and PyPy 8 find an exception handler in a table, and begin it with PUSH_EXC_INFO. PyPy 7.3 names the handler
+    in a SETUP instruction.
     """
 
     def __init__(self, code: CodeType) -> None:
@@ -101,6 +101,15 @@ class _ControlFlow:
                 # The COPY that ends a block has the handler of the code around that block.
                 if offset in index_at and self._operations[index_at[offset]] != "COPY":
                     self._handlers[index_at[offset]] = index_at[entry.target]
+        for index, handler in self._handlers.items():
+            if self._operations[index] == "GET_ANEXT" and self._operations[handler] == "PUSH_EXC_INFO":
+                self._read_as_end_of_loop(handler)
+
+    def _read_as_end_of_loop(self, start: int) -> None:
+        """Replace the `except StopAsyncIteration` with which PyPy 8 ends an `async for` by what other Pythons have."""
+        for index in range(start, self._operations.index("POP_EXCEPT", start) + 1):
+            self._operations[index] = "END_ASYNC_FOR" if index == start else "NOP"
+            self._jumps.pop(index, None)
 
     def stacks(self) -> dict[int, _Stack]:
         """Return the `except` and `finally` blocks around each reachable instruction, by the instruction's index."""
