@@ -1,13 +1,16 @@
-"""The options of a connection's socket."""
+"""The read buffer and the options of a connection's socket."""
 
+import asyncio
 import errno
+import select
 import socket
+from contextlib import closing
 
 import pytest
 
 from orbit_lite._base.system import PROBE_INTERVAL_OPTION, USER_TIMEOUT_OPTION
 from orbit_lite.rpc.link.settings import ConnectionSettings
-from orbit_lite.rpc.link.sockets import tune
+from orbit_lite.rpc.link.sockets import has_unread, read_buffer, tune
 
 SETTINGS = ConnectionSettings(client=True, keep_alive_interval=30.0, keep_alive_timeout=10.0, tcp_keepalive=10.0)
 
@@ -39,3 +42,31 @@ def test_probes_stay_slow_if_their_count_ends_the_connection():
     interval = socket.IPPROTO_TCP, PROBE_INTERVAL_OPTION
     assert options_set()[interval] == 1
     assert options_set(refused=(socket.IPPROTO_TCP, USER_TIMEOUT_OPTION))[interval] == 10
+
+
+@pytest.mark.pypy
+def test_loops_in_a_row_need_no_more_read_buffers_but_open_loops_share_none():
+    loops, buffers = [], []  # they stay, as on PyPy until its collector has run
+    with closing(asyncio.new_event_loop()) as lasting:
+        own = read_buffer(lasting)
+        for _ in range(20):
+            with closing(asyncio.new_event_loop()) as loop:
+                loops.append(loop)
+                buffers.append(read_buffer(loop))
+        assert read_buffer(lasting) is own
+    assert all(buffer is not own for buffer in buffers)
+    assert len(set(map(id, buffers))) == 1
+
+
+@pytest.mark.parametrize("can_peek", [True, False])
+def test_unread_data_is_noticed_and_left_in_the_socket(monkeypatch, can_peek):
+    if not can_peek:  # as on GraalPy
+        monkeypatch.delattr(socket, "MSG_PEEK")
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        transport = asyncio.BaseTransport({"socket": ours})
+        assert not has_unread(transport)
+        theirs.sendall(b"news")
+        select.select([ours], [], [])
+        assert has_unread(transport)
+        assert ours.recv(9) == b"news"
