@@ -88,6 +88,8 @@ BY_VERSION = paths("""_base/background actors/values/messages actors/wire actors
 #: Tests that the gate repeats on PyPy. `network_pypy` has the rest of their packages.
 FIRST_ON_PYPY = paths("""actors/wire/test_calls.py converters/test_stream.py raft/core raft/test_consensus.py
     rpc/client/test_pool.py rpc/server/test_serving.py""")
+#: Tests in which a watchdog meets a blocked loop.
+STALLS = paths("cli/test_computing.py cli/node/test_blocked.py node/admin/stalls")
 WORKFLOWS_AND_CLOCKS = paths("actors/queues actors/scheduled actors/workflows node/jobs")
 WITH_PEERS = paths("interop grpcio services/test_health_client.py services/test_reflection.py")
 #: Tests whose outcome depends on the version of etcd or PostgreSQL.
@@ -137,6 +139,7 @@ SUITES = {
 NEED_OLDEST = ("upgrade", "loops")
 ON_PYPY = {
     "pypy_short": [f"-m '{SHORT} and not same_everywhere' {FIRST_ON_PYPY}"],
+    "pypy8": [f"--files-with=pypy -m 'pypy and {SHORT} and not same_everywhere'", f"-m 'pypy and slow' {STALLS}"],
     "pypy_full": [f"--files-with=pypy -m 'pypy and not {OWN}'"],
     "network_pypy": [NETWORK_LAWS, f"-m '{SHORT} and not same_everywhere' {NETWORK}"],
 }
@@ -235,12 +238,30 @@ def newest(session: nox.Session) -> None:
 @nox.parametrize("name", variants(*ON_PYPY))
 def on_pypy(session: nox.Session, name: str) -> None:
     """Repeat other tests on PyPy than the session `pypy` does."""
-    python = make_pypy(session, name)
+    python = make_pypy(session, name, *(["--major=8"] if name == "pypy8" else []))
     ours = [".[testing]"]
     if name == "network_pypy":
         ours = [path_from(session, "scripts/network_wheel.py", f".nox/{name}") + "[testing]", "uvicorn"]
         session.env.update(FEW_EXAMPLES)
     run_on_pypy(session, python, ours, *ON_PYPY[name], jit="default" if name == "pypy_full" else LATE_JIT)
+
+
+@nox.session(tags=["graalpy"])
+def graalpy(session: nox.Session) -> None:
+    """Run README's programs of the network layer on GraalPy, inside a Java program; needs Java 25 and Maven."""
+    if not (os.environ.get("CI") or shutil.which("mvn")):
+        session.skip("put mvn on PATH")
+    session.install(*requirements(".[generate] pip"))
+    source = ROOT / "tests/scripts/graalpy"
+    with tempfile.TemporaryDirectory() as folder:
+        host, vendor = Path(folder, "host"), Path(folder, "vendor")
+        fetch = ("dependency:copy-dependencies", f"--file={source / 'pom.xml'}", f"-DoutputDirectory={host}")
+        session.run("mvn", "--batch-mode", "--quiet", *fetch, external=True)
+        session.run("javac", "-cp", f"{host}/*", "-d", host, *source.glob("*.java"), external=True)
+        wheel = path_from(session, "scripts/network_wheel.py", folder)
+        pure = ("--only-binary=:all:", "--platform=any", "--implementation=py", "--no-compile")
+        session.run("python", "-m", "pip", "install", "--quiet", *pure, "--target", vendor, wheel)
+        session.run("python", source / "checks.py", host, vendor)
 
 
 @nox.session(tags=["wine"])

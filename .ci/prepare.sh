@@ -29,7 +29,7 @@ from_conda_forge() {
 claimed=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml)
 oldest=${claimed%%$'\n'*} newest=${claimed##*$'\n'}
 tools=$PWD/.cache/tools
-export PATH=$PATH:$tools/actionlint/bin:$tools/python$newest/bin:$tools/python$oldest/bin
+export PATH=$PATH:$tools/actionlint/bin:$tools/mvn/bin:$tools/python$newest/bin:$tools/python$oldest/bin
 optimized=$PWD/.cache/python-optimized
 tmp_on_disk=${TMPDIR:-/tmp}
 

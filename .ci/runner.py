@@ -77,9 +77,12 @@ def path_from(session: nox.Session, *command: str, may_skip: bool = False) -> st
     return done.stdout.strip()
 
 
-def make_pypy(session: nox.Session, name: str) -> str:
-    """Make an empty environment of PyPy 3.11, from PATH or from scripts/pypy.py, and return its interpreter."""
-    pypy = path_from(session, "scripts/pypy.py", may_skip=not os.environ.get("CI"))
+def make_pypy(session: nox.Session, name: str, *options: str) -> str:
+    """Make an empty environment of PyPy 3.11, from PATH or from scripts/pypy.py, and return its interpreter.
+
+    `options` go to that script.
+    """
+    pypy = path_from(session, "scripts/pypy.py", *options, may_skip=not os.environ.get("CI"))
     has_uv, _, _ = find_uv()
     session.run(pypy, "-m", "venv", "--clear", *(["--without-pip"] if has_uv else []), f".nox/{name}")
     return str(ROOT / ".nox" / name / "bin/python")

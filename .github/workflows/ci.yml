@@ -28,7 +28,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: |
-            pypy3.11
+            pypy3.11-v7.3.19
             3.11
             3.15
       - uses: mamba-org/setup-micromamba@v2
@@ -49,7 +49,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: |
-            pypy3.11
+            pypy3.11-v8.0.1
+            pypy3.11-v7.3.19
             3.11
             3.15
       - uses: mamba-org/setup-micromamba@v2

@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from textwrap import indent
 from types import ModuleType
@@ -21,11 +21,13 @@ from typing import Any
 
 import betterproto
 
+from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
 from orbit_lite.codec.given import list_to_keep
 from orbit_lite.codec.parts import Parts
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, plan_of
+from orbit_lite.codec.renaming import renamed_tree
 from orbit_lite.codec.rows import rows_reader_source, rows_writer_source
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
@@ -88,22 +90,24 @@ def constructor_of(cls: type[betterproto.Message], plan: MessagePlan, *, hook: b
         hook: whether the `__init__` calls the class's `__post_init__`.
     """
     names = [item.name for item in dataclasses.fields(cls)]  # type: ignore[arg-type]  # each message class is one
-    construct = _compiled("construct", *constructor_source(plan, names, hook=hook))
-    code = construct.__code__
-    others = code.co_varnames[1 + len(names) :]
-    own = "__self" if "self" in names else "self"  # PyPy would take the keyword for the first one
-    construct.__code__ = code.replace(co_varnames=(own, *names, *others), co_name="__init__")
+    arguments = {f"a{index}": name for index, name in enumerate(names)}
+    arguments["self"] = "__self" if "self" in names else "self"  # PyPy would take the keyword for the first one
+    construct = _compiled("construct", *constructor_source(plan, names, hook=hook), arguments)
+    construct.__code__ = construct.__code__.replace(co_name="__init__")
     construct.__name__, construct.__qualname__ = "__init__", f"{cls.__qualname__}.__init__"
     return construct
 
 
-def _compiled(function: str, source: str, values: dict[str, object]) -> Callable[..., Any]:
+def _compiled(
+    function: str, source: str, values: dict[str, object], arguments: Mapping[str, str] = {}
+) -> Callable[..., Any]:
     """Compile source code, and return the function that it defines.
 
     Args:
         function: the name of the function in the source.
         values: the values of the source's free names. Each FieldPlan is replaced by the function for that field, and
             a `Parts` by the functions of the parts.
+        arguments: the new name of each argument that gets one.
     """
     # PyPy treats the values in a module's dictionary as constants, which makes the codec nine times as fast.
     names = vars(ModuleType("orbit_lite.codec.compiled"))
@@ -114,10 +118,14 @@ def _compiled(function: str, source: str, values: dict[str, object]) -> Callable
             names[name] = _CompiledParts(function, value)
         else:
             names[name] = value
-    exec(compile(source, "<orbit_lite.codec>", "exec"), names)  # noqa: S102  # see the module's docstring
+    written = source if IS_KNOWN_PYTHON else renamed_tree(source, names, arguments)
+    exec(compile(written, "<orbit_lite.codec>", "exec"), names)  # noqa: S102  # see the module's docstring
     made: Callable[..., Any] = names[function]
-    used = (sys.intern(names[f"n{one[4:]}"]) if one.startswith("attr") else one for one in made.__code__.co_names)
-    made.__code__ = made.__code__.replace(co_names=tuple(used))
+    if IS_KNOWN_PYTHON:
+        code = made.__code__
+        used = (sys.intern(names[f"n{one[4:]}"]) if one.startswith("attr") else one for one in code.co_names)
+        variables = (arguments.get(one, one) for one in code.co_varnames)
+        made.__code__ = code.replace(co_names=tuple(used), co_varnames=tuple(variables))
     return made
 
 

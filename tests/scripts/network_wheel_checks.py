@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from importlib import metadata
 from pathlib import Path
 
@@ -23,12 +23,17 @@ def example(heading):
     return re.search(rf"## {heading}\n.*?```python\n(.*?)```", README, re.DOTALL)[1]
 
 
-def run(program):
-    """Run an example on free ports: any connection of another process may hold one of its own ports."""
+@contextmanager
+def with_free_ports():
+    """Yield a function that gives an example free ports: any connection of another process may hold one of its own."""
     with ExitStack() as held:
         ports = {shown: held.enter_context(reserve()).port for shown in range(50051, 50060)}
-        program = re.sub(r"\b5005[1-9]\b", lambda shown: str(ports[int(shown[0])]), program)
-        return subprocess.check_output([sys.executable, "-I", "-c", program], text=True).split()
+        yield lambda program: re.sub(r"\b5005[1-9]\b", lambda shown: str(ports[int(shown[0])]), program)
+
+
+def run(program):
+    with with_free_ports() as on_free_ports:
+        return subprocess.check_output([sys.executable, "-I", "-c", on_free_ports(program)], text=True).split()
 
 
 def check_without_extras():

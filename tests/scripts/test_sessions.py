@@ -100,7 +100,7 @@ def run_ci(folder, *command, failing="nothing"):
     shutil.copytree(ROOT / ".ci", folder / ".ci")
     shutil.copy(ROOT / "pyproject.toml", folder)
     with (folder / ".ci/prepare.sh").open("a") as functions:
-        functions.write("prepare() { :; }; from_apt() { :; }; actionlint() { :; }")
+        functions.write("prepare() { :; }; from_apt() { :; }; need() { :; }; actionlint() { :; }")
     script = folder / "scripts/test"
     script.parent.mkdir()
     script.write_text(f'#!/bin/sh\nfor tag in default "$@"; do :; done; echo ran $tag; [ $tag != {failing} ]\n')

@@ -66,7 +66,8 @@ def python_options() -> list[str]:
     They also include `-P`, which keeps Python from adding the current folder to `sys.path`. The child needs no such
     entry, because this process passes its own `sys.path` to the child.
     """
-    options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in sys._xoptions.items()]
+    given = getattr(sys, "_xoptions", {})  # GraalPy has none
+    options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in given.items()]
     options += [f"-W{option}" for option in sys.warnoptions]
     for flag, letter in _FLAG_LETTERS.items():
         options += [f"-{letter}"] * getattr(sys.flags, flag)

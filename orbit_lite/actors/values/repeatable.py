@@ -2,7 +2,8 @@
 
 Such a method assigns only to its own variables and to fields of `self.state`, and catches nothing. It calls only
 `self.context.transact`, `self.context.actor`, and what it raises at once. Anything that this module does not recognize
-counts as another effect. The method's caller then gets an abort where the method would have run again.
+counts as another effect, and so does all bytecode of an unknown Python. The method's caller then gets an abort where
+the method would have run again.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from functools import lru_cache, partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 
+from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite.actors.values.methods import disassemble
 
 #: The beginnings of the names of instructions that neither call, nor catch, nor assign to anything but a variable.
@@ -43,7 +45,7 @@ def only_transacts(function: object) -> bool:
     """Return True if a method provably has no effect besides `self.context.transact`. It may be bound or a partial."""
     while isinstance(function, partial | MethodType):
         function = function.func if isinstance(function, partial) else function.__func__
-    return type(function) is FunctionType and _only_transacts(function.__code__)
+    return IS_KNOWN_PYTHON and type(function) is FunctionType and _only_transacts(function.__code__)
 
 
 @lru_cache(1024)

@@ -68,3 +68,8 @@ def test_anything_else_counts_as_an_effect(besides, body):
 
 def test_what_is_no_plain_method_counts_as_an_effect():
     assert not any(map(only_transacts, [print, None, lambda: None, lambda *args: args]))
+
+
+def test_nothing_is_proved_on_an_unknown_python(monkeypatch):
+    monkeypatch.setattr("orbit_lite.actors.values.repeatable.IS_KNOWN_PYTHON", False)
+    assert not only_transacts(method_of(ONLY[0]))
