@@ -201,6 +201,40 @@ async def test_a_run_that_has_only_cleanup_left_completes(node):
 
 
 @virtual_time
+async def test_on_an_unknown_python_the_run_pauses_and_a_known_one_finishes_its_cleanup(node, monkeypatch):
+    async def flow(me):
+        await guarded(me)
+        await me.context.step("after", me.note, "after")
+
+    node.script(hold)
+    with monkeypatch.context() as patch:
+        patch.setattr("orbit_lite.actors.workflows.replay.tasks.task.IS_KNOWN_PYTHON", False)
+        started = await node.start(flow)
+        await asyncio.sleep(1)
+        await asyncio.gather(started.cancel(), asyncio.sleep(200))
+        assert (await started.status(), await node.job.notes()) == ("paused", [])
+    await started.resume()
+    await asyncio.sleep(200)
+    assert (await started.status(), await node.job.notes()) == ("cancelled", ["clean"])
+
+
+@virtual_time
+async def test_on_an_unknown_python_timely_cancellations_go_on(node, monkeypatch):
+    async def flow(me):
+        try:
+            await me.context.step("first", int)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0.5):
+                    await me.context.wait("never")
+            await me.context.wait("never")
+        finally:
+            await me.context.step("clean", me.note, "clean")
+
+    monkeypatch.setattr("orbit_lite.actors.workflows.replay.tasks.task.IS_KNOWN_PYTHON", False)
+    assert await cancelled(node, flow) == ("cancelled", ["clean"])
+
+
+@virtual_time
 async def test_it_outlasts_a_start_over(node):
     async def flow(me):
         await guarded(me)

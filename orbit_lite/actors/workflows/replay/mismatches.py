@@ -46,6 +46,10 @@ OTHER_PYTHON: Final = Mismatch(
     "there; otherwise resume it",
     MismatchKind.OTHER_PYTHON,
 )
+UNKNOWN_PYTHON: Final = Mismatch(
+    "a late cancellation must spare `finally` blocks, and orbit-lite cannot find them on this Python, which it was not "
+    "tested on. Use a tested Python, or a newer orbit-lite, and resume the run"
+)
 OTHER_UUID: Final = Mismatch(f"a `uuid()` would get another value, since one was added, removed or moved: {ADVICE}")
 
 

@@ -41,7 +41,7 @@ from orbit_lite.actors.workflows.replay.defaults import load_defaults
 from orbit_lite.actors.workflows.replay.history import Findings, History
 from orbit_lite.actors.workflows.replay.identity.twins import Twins
 from orbit_lite.actors.workflows.replay.making import RequestMaker
-from orbit_lite.actors.workflows.replay.mismatches import OTHER_UUID, Mismatch, is_under_way
+from orbit_lite.actors.workflows.replay.mismatches import OTHER_UUID, UNKNOWN_PYTHON, Mismatch, is_under_way
 from orbit_lite.actors.workflows.replay.outcomes import Outcomes, Results
 from orbit_lite.actors.workflows.replay.patches import Patches
 from orbit_lite.actors.workflows.replay.queued_calls import OwnCalls
@@ -252,6 +252,8 @@ class Replay:
         """Run the workflow's code until all its tasks wait, and then match and queue the requests that it has made."""
         self.maker.newest = None
         is_at_rest = self.loop.run_ready()
+        if self.timeline.is_undecided:
+            self.mismatch = self.mismatch or UNKNOWN_PYTHON
 
         requests = self.maker.take_submitted()
         if self.history.has_rows:

@@ -17,6 +17,7 @@ from collections.abc import Coroutine, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
+from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite._base.runtime.internals import awaited_by, gathered_by
 from orbit_lite.actors.workflows.replay.tasks.branches import Branch
 from orbit_lite.actors.workflows.replay.tasks.cleanup import cleanup_blocks
@@ -112,7 +113,7 @@ class Task(asyncio.Task[Any]):
         timeline = self._timeline
         if not self.born:
             self.born = timeline.now
-        else:
+        elif IS_KNOWN_PYTHON:
             blocks = cleanup_blocks(self.get_coro())
             if blocks or self._cleanup:
                 self._cleanup = {block: self._cleanup.get(block, self._woken) for block in blocks}
@@ -127,7 +128,12 @@ class Task(asyncio.Task[Any]):
         outcome, which may have reached the code with a delay. During the delay, the task may have entered a cleanup
         block, such as `finally`. Without the delay, the cancellation would have come before the block, and would not
         have interrupted it. So the delayed cancellation must not interrupt the block either.
+
+        On an unknown Python, no blocks can be found. If the task has run during the delay, the run must pause.
         """
+        if not IS_KNOWN_PYTHON:
+            self._timeline.is_undecided |= self._woken[0] > cause.came
+            return False
         for coroutine, block in cleanup_blocks(self.get_coro()):
             is_cleanup = block.is_cleanup if cause.by_structure else block.was_cleanup
             time, position = self._cleanup.get((coroutine, block), self._woken)

@@ -46,3 +46,5 @@ class Timeline:
     has_added: bool = False
     #: The outcome to which the running code reacts, if that can be late.
     cause: Cause | None = None
+    #: Whether a late cancellation may have cut a cleanup block short, on a Python whose blocks cannot be found.
+    is_undecided: bool = False
