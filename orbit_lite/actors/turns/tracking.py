@@ -7,6 +7,7 @@ state belongs to the state from then on, as it would after a new activation.
 
 While the actor has background tasks, the values that code still refers to are *lent* to those tasks: they stay live
 between turns, as the parts of the state do. A loan ends with the last task, or when a change of its row is rolled back.
+A rollback spares the values that the failed work has not read, unless an attribute of the actor holds them.
 
 Tracking ends when reference counts show that no other code refers to the value or to a mutable part of it. On PyPy, and
 wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only a
@@ -18,7 +19,7 @@ from __future__ import annotations
 import gc
 import sys
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, KeysView, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
@@ -35,7 +36,7 @@ from orbit_lite.actors.values.snapshot import Snapshot, snapshot_of
 from orbit_lite.model.rows import SpaceChange
 
 #: A space and a key.
-_Row: TypeAlias = tuple[str, bytes]
+Row: TypeAlias = tuple[str, bytes]
 
 #: Bytes that tracking a value costs besides its own, and the bytes after which unused live values are dropped.
 _PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
@@ -58,6 +59,7 @@ class Tracked:
         written: the bytes from the last comparison.
         may_be_in_state: the actor's `state` may also refer to the object, or to a part of it.
         is_lent: the object stays live after its turn.
+        used_in: the last `WorkingRows.period` in which a method has read the object or put it in.
         turn: a weak reference to a turn that has used the object. It is set only without reference counts.
     """
 
@@ -68,10 +70,15 @@ class Tracked:
     written: bytes = b""
     may_be_in_state: bool = False
     is_lent: bool = False
+    used_in: int = -1
     turn: ref[Any] | None = None
 
     def __str__(self) -> str:
         return self.declared.row_name(self.key)
+
+    @property
+    def row(self) -> Row:
+        return self.declared.space, self.key
 
     @property
     def can_change(self) -> bool:
@@ -112,7 +119,7 @@ class Live:
     __slots__ = ("_has_new", "_room", "_snapshot", "values")
 
     def __init__(self) -> None:
-        self.values: dict[_Row, Tracked] = {}
+        self.values: dict[Row, Tracked] = {}
         self._room = _SWEEP_BYTES
         self._has_new = False
         self._snapshot: tuple[list[Any], Snapshot | None] | None = None
@@ -172,6 +179,10 @@ class Live:
         """
         _forget(self.values, space, change, dropped)
 
+    def save_again(self, tracked: Tracked) -> None:
+        """Make the next `flush` save a value, even if it has not changed since the last one."""
+        tracked.written, self._snapshot = b"", None
+
     def remove(self, values: Iterable[Tracked]) -> None:
         """Stop tracking these values."""
         for tracked in values:
@@ -197,9 +208,9 @@ class Kept:
         self.has_overflowed = False
         self._room = _WATCHED
         self._unasked = 0  # the rows that were added since `has_running_task` was called
-        self._values: dict[_Row, list[Tracked]] = {}  # in the order in which they are compared
-        self._new: dict[_Row, None] = {}
-        self._watched: list[_Row] = []
+        self._values: dict[Row, list[Tracked]] = {}  # in the order in which they are compared
+        self._new: dict[Row, None] = {}
+        self._watched: list[Row] = []
 
     @property
     def has_new(self) -> bool:
@@ -302,17 +313,18 @@ def lendable(values: Sequence[Tracked], state: object) -> list[Tracked]:
     return [tracked for tracked in used if in_state.isdisjoint(_parts(tracked.value)[0])]
 
 
-def _forget(values: dict[_Row, Any], space: str, change: SpaceChange, dropped: range) -> None:
-    if not values:
-        return
-    for key in change.rows:
-        values.pop((space, key), None)
-    if change.is_cleared or len(dropped) > len(values):
-        for row in [row for row in values if row[0] == space and (change.is_cleared or row[1] < change.floor)]:
-            del values[row]
-    else:
-        for position in dropped:
-            values.pop((space, key_of_position(position)), None)
+def _forget(values: dict[Row, Any], space: str, change: SpaceChange, dropped: range) -> None:
+    if values:
+        for row in rows_ended_by(values, space, change, dropped):
+            values.pop(row, None)
+
+
+def rows_ended_by(rows: Collection[Row], space: str, change: SpaceChange, dropped: range) -> list[Row]:
+    """Return at least those of `rows` that a change replaces or deletes. See `Live.forget` for the other arguments."""
+    written = [(space, key) for key in change.rows]
+    if change.is_cleared or len(dropped) > len(rows):
+        return written + [row for row in rows if row[0] == space and (change.is_cleared or row[1] < change.floor)]
+    return written + [(space, key_of_position(position)) for position in dropped]
 
 
 # ------------------------------------------------------------ who refers to a value
@@ -354,6 +366,11 @@ def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:
             parts[identity], counts[identity] = part, 1
             waiting += gc.get_referents(part)
     return parts, counts
+
+
+def parts_of(*roots: object) -> KeysView[int]:
+    """Return the `id` of each mutable object that is reachable from the roots. The result keeps those objects alive."""
+    return _parts(*roots)[0].keys()
 
 
 def _outside_references(found: tuple[dict[int, object], dict[int, int]]) -> dict[int, int]:

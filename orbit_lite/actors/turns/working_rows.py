@@ -14,13 +14,15 @@ from contextvars import Context
 from typing import Any
 
 from orbit_lite.actors.state import StateCodec
+from orbit_lite.actors.turns.attributes import in_attributes
 from orbit_lite.actors.turns.buffer import Changes, WriteBuffer
 from orbit_lite.actors.turns.declared import Declared, Misuse
 from orbit_lite.actors.turns.frozen import thaw
 from orbit_lite.actors.turns.host import Host
-from orbit_lite.actors.turns.tracking import Kept, Live, Tracked, lendable
+from orbit_lite.actors.turns.shelves import Shelves
+from orbit_lite.actors.turns.tracking import Kept, Live, Tracked, lendable, parts_of
 from orbit_lite.actors.turns.usage import Usage
-from orbit_lite.errors import InvocationFailed, quote
+from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model.rows import SpaceChange
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -41,6 +43,7 @@ class WorkingRows:
         unawaited: the changes that still need an `await`, each with its source text for the error message.
         has_frozen: a task has got a read-only copy of a value, which it may put into a collection or the state.
         reads: the number of reads from the store.
+        period: grows whenever a turn begins while no change of a row could be rolled back.
     """
 
     __slots__ = (
@@ -50,10 +53,13 @@ class WorkingRows:
         "_live",
         "_retired",
         "_running",
+        "_shelves",
+        "_spares",
         "_state",
         "_timer",
         "buffer",
         "has_frozen",
+        "period",
         "reads",
         "unawaited",
         "usage",
@@ -63,12 +69,15 @@ class WorkingRows:
         self.buffer = buffer
         self.unawaited: dict[object, str] = {}
         self.reads = 0
+        self.period = 0
         self.has_frozen = False
         self.usage: Usage | None = None  # with a node, each turn has its own
         self._host = host
         self._state = state
         self._live: dict[object, Live] = {}
         self._kept = Kept()
+        self._shelves = Shelves()
+        self._spares = True  # false after a value could not be saved, which a rollback must then discard
         #: The values of a turn that may write and has just succeeded, until they are lent.
         self._retired: Sequence[Tracked] | None = None
         self._is_after_reader = False  # its rollback must not undo what tasks have changed meanwhile
@@ -86,6 +95,13 @@ class WorkingRows:
         if reader not in self._live:
             self._live[reader] = Live()
         return self._live[reader]
+
+    def find(self, space: str, key: bytes, reader: object) -> Tracked | None:
+        """Return the live value of a row, if there is one. See `live` for `reader`."""
+        live = self.live(reader)
+        if reader is None and self._shelves:
+            self._shelves.take_rows([(space, key)], live)
+        return live.values.get((space, key))
 
     def track(self, tracked: Tracked, reader: object) -> None:
         """Watch a collection's value for changes in place during a turn.
@@ -105,7 +121,7 @@ class WorkingRows:
         if self.has_frozen:
             with suppress(RecursionError):  # `dump` refuses a value that contains itself
                 value = thaw(value)
-        earlier = self.live(None).values.get((declared.space, key))
+        earlier = self.find(declared.space, key, None)
         inherits = earlier is not None and earlier.codec.has_unknown
         tracked = Tracked(declared, key, value, earlier.codec if earlier and inherits else StateCodec(declared.values))
         tracked.written = tracked.dump()
@@ -125,6 +141,8 @@ class WorkingRows:
         self.live(None).make_room(self._save)
         self._write(space, change)
         self._kept.forget(space, change, dropped)
+        if self._shelves:
+            self._shelves.take_ended(space, change, dropped, self.live(None))
         for live in self._live.values():
             live.forget(space, change, dropped)
         for tracked in values:
@@ -158,6 +176,9 @@ class WorkingRows:
         """
         with self.buffer.lock:
             self.unawaited.clear()
+            if not self.buffer.savepoint():
+                self.period += 1
+                self._spares = True
             self._retired = None
             self._is_after_reader = False
             self._retire(None)
@@ -169,13 +190,19 @@ class WorkingRows:
         Args:
             is_for_tasks: whether to do so even beside a read-only turn, which would otherwise be blamed.
         """
-        live = self._live.get(None)
-        if live is None:
+        if None not in self._live and not self._shelves:
             return
         is_reading = self._running[0].is_read_only if self._running else self._is_after_reader
         if is_for_tasks or not is_reading:
             with self.buffer.lock:
-                live.flush(self._save)
+                live = self.live(None)
+                if self._shelves:
+                    self._shelves.take_changed(live)
+                try:
+                    live.flush(self._save)
+                except OrbitError:
+                    self._spares = False
+                    raise
 
     def lend(self, running: Sequence[Any], has_running_task: Callable[[], bool]) -> None:
         """Keep the values of the last turn and of tasks live, because the actor has tasks that may change them.
@@ -187,16 +214,20 @@ class WorkingRows:
         with self.buffer.lock:
             live = self.live(None)
             if self._retired is None and all(tracked.is_lent for tracked in live.values.values()):
+                self._shelves.fill(live)
                 return
             for tracked in self._retired or ():
                 if self._kept.take_back(tracked) and (tracked.declared.space, tracked.key) not in live.values:
                     live.add(tracked)
             self._retired = None
+            if self._shelves:
+                self._shelves.take_doubtful(parts_of(self._state()), live)
             values = list(live.values.values())
             wanted = set(lendable(values, self._state()))
             for tracked in values:
                 tracked.is_lent = tracked in wanted or tracked.has_changed()
             self._retire(None)
+            self._shelves.fill(self.live(None))
             self._running = running
             self._kept.has_running_task = has_running_task
             self.buffer.on_undo = self._end_undone_loans
@@ -207,6 +238,7 @@ class WorkingRows:
             with self.buffer.lock:
                 self.buffer.on_undo = None
                 self._kept.has_running_task = None
+                self._shelves.take_all(self.live(None))
                 for tracked in self.live(None).values.values():
                     tracked.is_lent = False
                 self._retire(None)
@@ -214,12 +246,27 @@ class WorkingRows:
     def _end_undone_loans(self, changes: Changes) -> None:
         """End the loans of the values whose rows a rollback may restore, so that no later commit repeats the change."""
         self._retired = None
-        for (space, key), tracked in self.live(None).values.items():
-            if tracked.is_lent and space in changes and key in changes[space].rows:
-                tracked.is_lent = False
-                tracked.take_change()
+        live = self.live(None)
+        rows = [(space, key) for space, change in changes.items() for key in change.rows]
+        self._shelves.take_rows(rows, live)
+        self._undo([tracked for row in rows if (tracked := live.values.get(row)) and tracked.is_lent], None)
         if not self._running or self._running[0].is_read_only:
             self._retire(None)
+
+    def _undo(self, changed: Sequence[Tracked], reader: object) -> None:
+        """Give up the changes of these values, and their loans. But save again those that only tasks can have made."""
+        unread = [tracked for tracked in changed if reader is None and self._is_of_tasks(tracked)]
+        spared = {*unread} - in_attributes(self._host and self._host.instance, unread)
+        for tracked in changed:
+            tracked.is_lent = tracked in spared
+            if tracked.is_lent:
+                self.live(None).save_again(tracked)
+            else:
+                tracked.take_change()
+
+    def _is_of_tasks(self, tracked: Tracked) -> bool:
+        """Return whether the actor has tasks, and no method whose work can still be rolled back has used a value."""
+        return self._spares and self.buffer.on_undo is not None and tracked.used_in != self.period
 
     def check(self, reader: object) -> None:
         """After a method has returned, raise OrbitError if it has changed a collection in a way that cannot be saved.
@@ -250,16 +297,22 @@ class WorkingRows:
             has_failed: whether the turn's changes were rolled back.
         """
         with self.buffer.lock:
-            if has_failed and reader in self._live:
-                for tracked in self._live[reader].values.values():
-                    if tracked.take_change():
-                        tracked.is_lent = False
+            if has_failed:
+                self._end_failed(reader)
             retired = self._retire(reader)
             self._is_after_reader = reader is not None
             if reader is None:
-                self._retired = None if has_failed else retired
+                self._retired = () if has_failed else retired
         if self._kept.has_new and self._timer is None and self._host is not None:
             self._timer = self._host.loop.call_later(_SWEEP_PAUSE, self._after_pause, context=Context())
+
+    def _end_failed(self, reader: object) -> None:
+        live = self.live(reader)
+        if reader is None:
+            self._shelves.take_changed(live)
+            for tracked in live.values.values():
+                tracked.is_lent |= self._is_of_tasks(tracked)  # a task has read it during the turn
+        self._undo([tracked for tracked in live.values.values() if tracked.has_changed()], reader)
 
     def _retire(self, reader: object) -> Sequence[Tracked]:
         """Keep the live values that are not lent, and return them."""

@@ -6,11 +6,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_lite import DurableDict, InvocationFailed, OrbitNode, actor, read_only
 from orbit_lite.actors.turns import tracking
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing import virtual_time
+from tests.actors.collections.conftest import Host
+from tests.tracing import on_each_call
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
@@ -59,6 +63,8 @@ MEANWHILE = {
     "a failure": lambda chat: refused(chat.run(fail)),
     "a transaction": lambda chat: chat.transact(chat.run, lambda me: me.posts.update(a=1)),
     "a long write": lambda chat: chat.run(lambda me: asyncio.sleep(10)),
+    "a long write that fails": lambda chat: refused(chat.run(fail_late)),
+    "a long transaction that fails": lambda chat: refused(chat.transact(write_and_fail, chat)),
     "a long read": lambda chat: chat.read(lambda me: asyncio.sleep(10)),
     "a long read that fails": lambda chat: refused(chat.read(fail_late)),
 }
@@ -66,6 +72,12 @@ MEANWHILE = {
 
 async def fail_late(me):
     await asyncio.sleep(10)
+    raise ValueError
+
+
+async def write_and_fail(chat):
+    await chat.run(lambda me: me.posts.update(a=1))
+    await chat.run(lambda me: asyncio.sleep(10))
     raise ValueError
 
 
@@ -195,6 +207,132 @@ async def test_a_task_does_not_bring_back_a_change_that_was_rolled_back(chat, ca
 
 
 @virtual_time
+async def test_a_task_keeps_a_value_that_it_has_read_beside_a_call_that_fails(chat):
+    async def finish(me):
+        await asyncio.sleep(1)
+        tags = (await me.drafts["a"]).tags
+        tags.append("beside")
+        await asyncio.sleep(1)
+        tags.append("still beside")
+        await asyncio.sleep(10)
+        tags.append("after")
+
+    await chat.run(lambda me: me.drafts.update(a=chat.Message()))
+    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(finish(me))))
+    await refused(chat.run(fail_late))
+    assert (await saved(chat)).tags == ["beside", "still beside", "after"]
+
+
+class Helper:
+    def __init__(self, tags):
+        self.tags = tags
+
+
+@pytest.mark.parametrize("holder", [lambda draft: draft, lambda draft: Helper(draft.tags)])
+@virtual_time
+async def test_a_failed_call_undoes_its_change_of_a_value_in_an_attribute(chat, holder):
+    def keep(me):
+        me.drafts["a"] = draft = chat.Message()
+        me.kept = {"a": [holder(draft)]}
+        later(me, list, 3600)
+
+    async def change_and_fail(me):
+        me.kept["a"][0].tags.append("call")
+        await fail_late(me)
+
+    await chat.run(keep)
+    await refused(chat.run(change_and_fail))
+    assert (await saved(chat)).tags == []
+
+
+@virtual_time
+async def test_a_tasks_change_that_cannot_be_saved_is_given_up_once(chat, caplog):
+    def script(me):
+        me.drafts["a"] = draft = chat.Message()
+        later(me, lambda: draft.tags.append(object()))
+        later(me, list, 3600)
+
+    await chat.run(script)
+    await asyncio.sleep(20)
+    await chat.run(lambda me: me.posts.update(a=1))
+    assert (await saved(chat)).tags == []
+    assert caplog.text.count("made a change that is undone") == 1
+
+
+async def hold(chat, count):
+    """Let the actor keep so many values in an attribute, and a task that does not end."""
+
+    def script(me):
+        me.held = {str(key): chat.Message() for key in range(count)}
+        me.drafts.update(me.held)
+        later(me, list, 86_400)
+
+    await chat.run(script)
+
+
+needs_counts = pytest.mark.skipif(not tracking.HAS_COUNTS, reason="without reference counts, few values are lent")
+
+
+@needs_counts
+@pytest.mark.parametrize(
+    "change", [lambda me: me.messages.append(Host.Message()), lambda me: me.held["7"].tags.append("")]
+)
+@virtual_time
+async def test_a_call_encodes_no_more_for_an_actor_that_holds_more_values(chat, change):
+    async def encodings(count):
+        await chat.restart()
+        await hold(chat, count)
+        codes = []
+        with on_each_call(codes.append):
+            for _ in range(3):
+                await chat.run(change)
+        return codes.count(tracking.Tracked.dump.__code__)
+
+    assert 0 < await encodings(3 * 64 + 1) == await encodings(20 * 64 + 1)
+
+
+ACTIONS = ["in a call", "by a read", "by a task", "replace", "delete", "fail", "into the state"]
+
+
+@needs_counts
+@pytest.mark.slow
+@given(st.lists(st.tuples(st.sampled_from(ACTIONS), st.sampled_from(["0", "1", "70", "129"])), max_size=8))
+def test_many_held_values_behave_as_few_do(actions):
+    async def act(me, action, key):
+        held = me.held[key]
+        if action == "by a task":
+            later(me, lambda: held.tags.append(action), 1)
+        elif action == "by a read":
+            (await me.drafts.get(key, Host.Message())).tags.append(action)
+        elif action == "replace":
+            me.drafts[key] = Host.Message("new")
+        elif action == "delete":
+            await me.drafts.pop(key, None)
+        elif action == "into the state":
+            me.state.last = held
+        else:
+            held.tags.append(action)
+            if action == "fail":
+                raise ValueError
+
+    @virtual_time
+    async def outcome(chat, size):
+        seen = []
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("orbit_lite.actors.turns.shelves._SIZE", size)
+            await hold(chat, 130)
+            for action, key in actions:
+                with suppress(ValueError, InvocationFailed):
+                    await chat.run(lambda me, action=action, key=key: act(me, action, key))
+                    seen.append(action)
+                await asyncio.sleep(3 * (action == "by a task"))
+                seen.append(await chat.read(lambda me, key=key: me.drafts.get(key)))
+            return seen, await chat.saved(lambda me: me.drafts.items())
+
+    assert outcome(Host(), 64) == outcome(Host(), 1000)  # the latter fills no shelf
+
+
+@virtual_time
 async def test_a_value_that_is_in_the_state_too_belongs_to_the_state(chat):
     def both(me):
         me.drafts["a"] = me.state.last = chat.Message("old")
@@ -246,8 +384,9 @@ class Upload:
     status: str = "running"
 
 
+@pytest.mark.parametrize("beside_a_failure", [False, True])
 @pytest.mark.parametrize("store", ["raft", "postgres"])
-async def test_the_change_reaches_every_store(request, tmp_path, store):
+async def test_the_change_reaches_every_store(request, tmp_path, store, beside_a_failure):
     @actor("Uploads")
     class Uploads:
         uploads: DurableDict[str, Upload]
@@ -261,15 +400,23 @@ async def test_the_change_reaches_every_store(request, tmp_path, store):
             upload.status = "done"
             has_finished.set()
 
+        async def fail(self) -> None:
+            await let_finish()
+            raise InvocationFailed.because("unrelated")
+
         @read_only
         async def status(self) -> str:
             return (await self.uploads["cv"]).status
+
+    async def let_finish():
+        may_finish.set()
+        await has_finished.wait()
 
     may_finish, has_finished = asyncio.Event(), asyncio.Event()
     place = {"data_dir": tmp_path} if store == "raft" else {"state": request.getfixturevalue("database_url")}
     async with OrbitNode(port=0, actors=[Uploads], **place) as node:
         await node.actor(Uploads, "ann").begin()
-        may_finish.set()
-        await has_finished.wait()
+        with suppress(InvocationFailed):
+            await (node.actor(Uploads, "ann").fail() if beside_a_failure else let_finish())
     async with OrbitNode(port=0, actors=[Uploads], **place) as node:
         assert await node.actor(Uploads, "ann").status() == "done"
