@@ -57,7 +57,7 @@ def with_tag(fields: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("value", [New(), New])
 def test_a_state_without_an_annotation_is_refused(value: object) -> None:
-    with pytest.raises(ConfigurationError, match=r"Account\.state needs an annotation, such as `state: New`"):
+    with pytest.raises(ConfigurationError, match=r"Account\.state needs an annotation.*`state: New`"):
         state_type(type("Account", (), {"state": value}))
 
 

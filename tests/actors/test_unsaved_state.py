@@ -1,10 +1,11 @@
 """An actor that assigns a state without declaring it does not lose that state silently."""
 
+from collections import Counter
 from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import InvocationFailed, actor
+from orbit_lite import ConfigurationError, DurableDict, InvocationFailed, actor
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
@@ -42,6 +43,46 @@ async def test_an_actor_that_assigns_it_at_its_start_is_not_activated(members):
             InvocationFailed, match=r"Account\.state needs an annotation in the class body.*`state: Money`"
         ):
             await node.actor("Account", "ann").invoke("ping")
+
+
+@pytest.mark.parametrize("kind", [dict, list, set, Counter])
+@virtual_time
+async def test_a_container_is_refused_too(kind):
+    problem = rf"Account\.state is a {kind.__name__}, which is not saved: make it a field of a dataclass"
+    with pytest.raises(ConfigurationError, match=problem):
+        MemoryNode(actors=[account(state=kind())])
+    async with MemoryNode(actors=[account(__init__=lambda self: setattr(self, "state", kind()))]) as node:
+        with pytest.raises(InvocationFailed, match=problem):
+            await node.actor("Account", "ann").invoke("ping")
+
+
+@dataclass
+class Ticket:
+    state: str = "open"
+
+
+async def close(self) -> str:
+    self.last = ticket = await self.tickets.setdefault(1, Ticket())
+    ticket.state = self.last.state = "closed"
+    return ticket.state
+
+
+async def assign_in_closure(self) -> None:
+    self.state = lambda: self
+
+
+async def assign_argument(me, value: int) -> None:
+    me.state = value
+
+
+@virtual_time
+async def test_an_actor_with_collections_may_set_the_state_of_another_object():
+    tickets = {"__annotations__": {"tickets": DurableDict[int, Ticket]}}
+    async with MemoryNode(actors=[account(close=close, **tickets)]) as node:
+        assert await node.actor("Account", "ann").invoke("close") == "closed"
+    for own in assign_later, assign_in_closure, assign_argument:
+        with pytest.raises(ConfigurationError, match="saves its `state`, too"):
+            MemoryNode(actors=[account(open=own, **tickets)])
 
 
 @virtual_time

@@ -57,7 +57,7 @@ _VARIABLES: Final = {
     "min_protocol_version": "PGMINPROTOCOLVERSION",
     "replication": "",
     "requirepeer": "PGREQUIREPEER",
-    "service": "",
+    "service": "PGSERVICE",
     "scram_client_key": "",
     "scram_server_key": "",
 }
@@ -151,7 +151,8 @@ class Address:
         for name, choices in {**_CHOICES, **({"target_session_attrs": _FOR_READING} if only_reads else {})}.items():
             if name in said and said[name] not in choices:
                 wanted = f"whose {name} is one of {', '.join(choices)}"
-                raise ValueError(f"a URL {wanted if choices else f'without {name}, which nodes do not support'}")
+                unwanted = " or ".join(filter(None, (name, _VARIABLES[name])))
+                raise ValueError(f"a URL {wanted if choices else f'without {unwanted}, which nodes do not support'}")
         if not re.fullmatch(r"[A-Za-z0-9_-]{0,63}", said.get("schema", "")):
             raise ValueError("a URL whose schema has at most 63 letters, digits, _ and -")
         usual_mode = "require" if said.get("requiressl") == "1" else "prefer"

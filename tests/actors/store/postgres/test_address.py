@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.actors.store.postgres.address import Address
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.node import NodeConfig
+from orbit_lite.node import NodeConfig, OrbitNode
 
 pytestmark = pytest.mark.quick
 
@@ -109,6 +109,14 @@ def test_hosts_and_ports_are_paired(url: str, hosts: list[tuple[str, int]]) -> N
 def test_a_parameter_that_cannot_be_obeyed_is_named(query: str, problem: str) -> None:
     with pytest.raises(ConfigurationError, match=problem):
         NodeConfig(state=f"postgresql:///shop?{query}")
+
+
+@pytest.mark.parametrize("setting", ["state", "directory"])
+def test_a_node_refuses_a_service_that_its_environment_names(monkeypatch: pytest.MonkeyPatch, setting: str) -> None:
+    """psql would take the host and the demand for TLS from the service's file."""
+    monkeypatch.setenv("PGSERVICE", "shop")
+    with pytest.raises(ConfigurationError, match="without service or PGSERVICE"):
+        OrbitNode(port=0, **{setting: "postgresql:///shop"})
 
 
 @pytest.mark.parametrize(
