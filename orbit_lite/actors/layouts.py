@@ -18,6 +18,7 @@ from typing import Any, Final, TypeAlias
 from orbit_lite._base.system.shell import shell_word
 from orbit_lite.actors.collections.discovery import declare_collections
 from orbit_lite.actors.definition import ActorDefinition
+from orbit_lite.actors.model.refusals import REFUSED
 from orbit_lite.actors.state import StateType
 from orbit_lite.actors.values.changes.names import FieldNames, field_names
 from orbit_lite.actors.values.fields import hint_of
@@ -28,8 +29,6 @@ from orbit_lite.model import AddressableReference, StringKey
 LAYOUTS: Final = "$layouts"
 #: The part of a layout that describes the state. Each other part describes a collection, which cannot have this name.
 _STATE: Final = "state"
-#: In each refusal of a class, it ends the evidence. The advice follows. Commands know the refusal by this phrase.
-REFUSED: Final = "so saved data may read as empty. "
 _MOST_LAYOUTS: Final = 32
 _MOST_BYTES: Final = 500_000
 

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from orbit_lite.actors.backlog.waits import current_waits
 from orbit_lite.actors.call import current_call
+from orbit_lite.actors.model.refusals import is_refused_class
 from orbit_lite.actors.patience import current_tries
 from orbit_lite.actors.turns.unserved import as_received, uninterrupted
 from orbit_lite.errors import (
@@ -75,6 +76,9 @@ def note_failure(database: Database | None, error: BaseException, began: float, 
     waits = current_waits.get()
     if waits is not None and not is_answer(error):
         waits.has_failed_request = True
+    tries = current_tries.get()
+    if tries is not None and is_refused_class(error):
+        tries.has_met_outage = True  # a job's transaction waits for the next deploy, as its plain call does
     has_met = has_met or isinstance(error, DrainingError)
     is_during_outage = database is not None and database.last_outage >= began
     if not (has_met or has_met_outage(error) or (is_during_outage and not is_answer(error))):
@@ -84,7 +88,6 @@ def note_failure(database: Database | None, error: BaseException, began: float, 
     caller = current_call.get()
     if caller is not None:
         caller.has_met_outage = True
-    tries = current_tries.get()
     if tries is not None:  # the request is made again, so the step need not be
         tries.has_met_outage = True
     elif waits is not None:

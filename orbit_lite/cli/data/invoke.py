@@ -53,7 +53,7 @@ def invoke(
     An argument that is valid JSON (12, true, null, '"text"', '{"a": [1]}') is passed as JSON, any other as text. Put --
     before text that begins with a dash. For a type without keys (--key-kind none), KEY is "-".
     """
-    from orbit_lite.actors.layouts import REFUSED
+    from orbit_lite.actors.model.refusals import is_refused_class
     from orbit_lite.node.client.client import OrbitClient
 
     actor = actor_of(actor_type, key, key_kind, remote(endpoint, timeout))
@@ -66,7 +66,7 @@ def invoke(
         place, limit = place_of(endpoint), min(timeout, 3600.0)
         client = OrbitClient((place.url,), cluster_file=place.file, connection_timeout=limit, request_timeout=timeout)
         async with client:
-            client._nodes.is_final = lambda error: REFUSED in error.message  # only a deploy or an operator ends that
+            client._nodes.is_final = is_refused_class
             target = client.actor(actor.addressable_type, actor.key)
             if gives_many:
                 async for value in target.stream(method, *parsed, timeout=timeout):

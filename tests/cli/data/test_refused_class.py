@@ -20,7 +20,7 @@ async def refusing(request, tmp_path):
     async with OrbitNode(actors=[Before], **settings) as node:
         await add(node)
     async with OrbitNode(actors=[After], **settings) as node:
-        while not node.actors._shared.deploys._reported:  # noqa: ASYNC110
+        while not node.actors._shared.deploys.refused:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         yield node
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from orbit_lite._base.system.shell import shell_word
 from orbit_lite._base.text import duration
-from orbit_lite.actors.layouts import REFUSED
+from orbit_lite.actors.model.refusals import REFUSED
 from orbit_lite.actors.workflows.missing import advice_on_missing
 from orbit_lite.errors import quote
 from orbit_lite.node.admin.status.diagnosis import Contact, Examination, Stall, unmatched

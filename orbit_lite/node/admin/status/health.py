@@ -75,7 +75,7 @@ class NodeHealth:
             cluster = facts.consensus
             is_joining = not self._was_ready and cluster is not None and (cluster.has_leader or not cluster.is_member)
             is_joining |= not self._was_ready and bool(facts.directory)  # it warns by itself if etcd fails
-            is_expected = facts.is_starting or facts.is_stopping or is_joining
+            is_expected = facts.is_starting or facts.is_stopping or facts.is_comparing or is_joining
             level = logging.INFO if is_expected else logging.WARNING
             _log.log(level, "the node is not ready: %s", "; ".join(verdict.problems))
 

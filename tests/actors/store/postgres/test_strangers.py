@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, read_only, workflow
+from orbit_lite import ActorContext, Jobs, OrbitNode, Queue, WorkflowCancelled, actor, read_only, workflow
 from orbit_lite.errors import ClusterError, CommitRefused, Executed, TimeoutError
 from orbit_lite.model import AddressableReference, TransactionId
 from orbit_lite.model.messages import PREPARE
@@ -320,6 +320,43 @@ async def test_queues_sleeps_and_later_calls_of_both_go_on(pair: tuple[OrbitNode
         await node.actor(Errand, f"later {number}").promise(f"later {number}")
     assert [await run.result() for run in runs] == ["0", "1"]
     assert begun == dict.fromkeys(["0", "1", "later 0", "later 1"], 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("is_due_meanwhile", [False, True])
+async def test_a_call_is_made_by_a_node_that_hosts_its_type(
+    database_url: str, replicas: int, is_due_meanwhile: bool
+) -> None:
+    """The oldest node is another service. While it is alone, it tries the due calls, and so becomes their owner."""
+    shop = Jobs("shop")
+
+    @shop.job
+    async def remind() -> None:
+        begun["remind"] += 1
+
+    @actor("Cart")
+    class Cart:
+        state: Notes
+        context: ActorContext
+
+        async def leave(self, seconds: float) -> None:
+            self.context.later("forget", after=seconds)
+
+        async def forget(self) -> None:
+            begun["forget"] += 1
+
+    async with node_with(database_url, Errand) as blog, AsyncExitStack() as stack:
+        await blog.actor(Errand, "a").note()
+        async with node_with(database_url, Cart, shop) as node:
+            await node.actor(Cart, "a").leave(1 if is_due_meanwhile else 4)
+            await remind.using(after=1 if is_due_meanwhile else 4).launch()
+        if is_due_meanwhile:
+            await recoveries(blog, 2)
+        for _ in range(replicas):
+            await stack.enter_async_context(node_with(database_url, Cart, shop))
+        await until(lambda: len(begun) == 2)
+    assert begun == {"forget": 1, "remind": 1}
 
 
 @pytest.mark.slow

@@ -1,0 +1,151 @@
+"""A node that refuses a class is not ready, and leaves that type to the members that serve it."""
+
+import asyncio
+import sys
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import ActorContext, OrbitNode, actor
+from orbit_lite.actors.wire.calls import write_call
+from orbit_lite.errors import ClusterError
+from orbit_lite.model import AddressableReference
+from orbit_lite.node.local import served_by
+from orbit_lite.node.services.actors.peer import ActorPeer
+from orbit_lite.rpc import Channel
+from tests.actors.store.postgres.faults import hurry, until
+
+pytestmark = pytest.mark.slow
+
+ACCOUNT = AddressableReference.of("Account", 0)
+
+
+@dataclass
+class Before:
+    cents: int = 0
+    fax: str = ""
+
+
+@dataclass
+class After:
+    cents: int = 0
+    is_verified: bool = False
+
+
+class Credits:
+    context: ActorContext
+
+    async def credit(self) -> int:
+        self.state.cents += 1
+        return self.state.cents
+
+    async def promise(self, seconds: float) -> None:
+        self.context.later("credit", after=seconds)
+
+
+def version(name, state):
+    return actor(name)(type(name, (Credits,), {"__annotations__": {"state": state}}))
+
+
+@pytest.fixture(params=["raft", "postgres", "etcd"])
+def places(request):
+    if request.param == "raft":
+        return None
+    url = request.getfixturevalue("database_url")
+    return {"state": url, "directory": url if request.param == "postgres" else request.getfixturevalue("etcd_url")}
+
+
+@pytest.fixture
+async def start(places, tmp_path):
+    nodes = []
+    async with AsyncExitStack() as stack:
+
+        async def start(**states):
+            way = {"join": [nodes[0].url]} if nodes else {"new_cluster": True}
+            settings = places or {"data_dir": tmp_path / str(len(nodes)), **way}
+            actors = [version(name, state) for name, state in states.items()]
+            nodes.append(await stack.enter_async_context(OrbitNode(port=0, actors=actors, **settings)))
+            return nodes[-1]
+
+        yield start
+
+
+async def credit_all(node, name, first=0):
+    return {*await asyncio.gather(*(node.actor(name, key).invoke("credit") for key in range(first, first + 12)))}
+
+
+def problems(node):
+    return "; ".join(node.readiness().problems)
+
+
+async def test_the_type_stays_with_the_old_member_until_an_operator_allows_the_class(start):
+    old = await start(Account=Before, Page=Before)
+    assert await credit_all(old, "Account") == {1}
+    new = await start(Account=After, Page=Before)
+    while problems(new) != "a class does not fit its saved actors: Account. `doctor` says what to do":
+        assert not new.readiness().is_ready  # not even for a moment
+        await asyncio.sleep(0.001)
+    await until(lambda: all(len(node.directory.hosts_of("Page")) == 2 for node in (old, new)))
+    await until(lambda: all([*node.directory.hosts_of("Account")] == [old.node_id] for node in (old, new)))
+    assert [await credit_all(old, "Account", 12), await credit_all(new, "Account", 24)] == [{1}, {1}]
+    assert await credit_all(new, "Page") == {1}
+    assert (old.readiness().is_ready, new.readiness().is_live) == (True, True)
+
+    advice = ["-m", "orbit_lite", "actors", "delete", "$layouts", "Account", "--yes", "--endpoint", new.url]
+    assert await (await asyncio.create_subprocess_exec(sys.executable, *advice)).wait() == 0
+    await until(lambda: new.readiness().is_ready)
+    await until(lambda: len(old.directory.hosts_of("Account")) == 2)
+    assert await credit_all(new, "Account") == {2}
+
+
+async def test_callers_get_the_reason_once_no_member_serves_the_type(start):
+    old = await start(Account=Before)
+    await credit_all(old, "Account")
+    new = [await start(Account=After) for _ in range(2)]
+    await until(lambda: all(node._left_to_others for node in new))
+    await until(lambda: len(old.directory.members()) == 3)
+    if old.config.raft:
+        await until(lambda: len(old.consensus.core.configuration.voters) == 3)
+    await old.drain()
+    await until(lambda: len(new[0].directory.hosts_of("Account")) == 2)
+    with pytest.raises(ClusterError, match=r"removes `state\.fax`"):  # a usual call would retry until its timeout
+        async with Channel.from_url(new[0].url) as channel:
+            await ActorPeer(channel).invoke(write_call(ACCOUNT, "credit", "[]"), timeout=60)
+
+
+@pytest.mark.parametrize("places", ["raft", "postgres"], indirect=True)
+async def test_a_member_that_refuses_one_type_still_serves_another_for_its_refuser(start):
+    first = await start(Account=Before)
+    await credit_all(first, "Account")
+    second = await start(Account=After, Page=After)
+    await credit_all(second, "Page")
+    first.register(version("Page", Before))
+    with pytest.raises(ClusterError):
+        await first._wiring.deploys.check("Page")
+    await until(lambda: all(len(first.directory.hosts_of(name)) == 1 for name in ("Account", "Page")))
+    assert [await credit_all(first, name, 12) for name in ("Account", "Page")] == [{1}, {1}]
+
+
+async def test_a_node_of_another_cluster_takes_the_scheduled_calls_of_the_type(database_url, monkeypatch):
+    hurry(monkeypatch)
+
+    def node_with(state):
+        return OrbitNode(port=0, state=database_url, actors=[version("Account", state)])
+
+    async with node_with(Before) as node:
+        await node.actor("Account", 0).invoke("promise", 0.5)
+    async with node_with(After) as refuser:
+        assert "does not fit" in problems(refuser)
+        async with node_with(Before) as node, asyncio.timeout(60):
+            while await node._wiring.records.recorded(ACCOUNT):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+            assert await node.actor("Account", 0).invoke("credit") == 2
+
+
+def test_too_many_refused_types_for_a_tag_count_as_all():
+    node = OrbitNode(port=0, actors=[version("Account", Before), version("Page", Before)])
+    node._refused = ["Page", "Account2"]
+    assert served_by(node.info) == ["Account"]
+    node._refused = [f"Type{number}" for number in range(200)]
+    assert (served_by(node.info), max(map(len, node.info.capabilities.tags.values())) <= 1000) == ([], True)
