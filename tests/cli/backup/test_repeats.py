@@ -111,7 +111,7 @@ async def waiting(node, key):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("place", ["Raft", "shards", "a restart"])
+@pytest.mark.parametrize("place", ["Raft", "shards", "a restart", pytest.param("PostgreSQL", marks=pytest.mark.server)])
 async def test_a_paused_cluster_runs_nothing_and_loses_nothing(command, tmp_path, place, request):
     options = {"shards": 2, "shard_carrier": "thread"} if place == "shards" else {}
     if place == "PostgreSQL":  # the log is restored, and the database stays
@@ -137,6 +137,9 @@ async def test_a_paused_cluster_runs_nothing_and_loses_nothing(command, tmp_path
         await transfer.launch()
         new = await node.launch(node.actor(Payout, "new").at_once, "new")
         await asyncio.sleep(2.5)  # longer than a node takes to look for due calls and lost runs
+        index = node.consensus.applied_index
+        await asyncio.sleep(0.5)
+        assert node.consensus.applied_index < index + 20  # no run is woken over and over
         assert "`orbit-lite resume`" in (await new.status()).problem
 
     if place == "a restart":
