@@ -2,12 +2,41 @@
 
 Nodes that share only a database (*strangers*) can have the same actor active. While there are any, each call first
 compares the actor with its record. Afterwards, each actor is compared once more.
+
+An activation that claims the record makes the stranger's running write fail. So a call that only reads the state
+*borrows* the record instead: its activation begins as one that has lost its claim already, and can commit nothing. Any
+other call ends that activation, as it ends each one whose claim is lost.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+from orbit_lite.actors.definition import ActorDefinition
+from orbit_lite.actors.state import StateCodec, StateType
+from orbit_lite.actors.values.methods import Method
+from orbit_lite.model import AddressableReference
+from orbit_lite.model.records import Life, Records
+
+
+def only_reads_state(actor_type: ActorDefinition, method: Method) -> bool:
+    """Return whether a read-only method, and an activation for it, need nothing of the store but the actor's state."""
+    return not (method.may_wait or actor_type.activates or actor_type.deactivates)
+
+
+async def borrow(records: Records, actor: AddressableReference, states: StateType) -> Life | None:
+    """Read an actor's record without claiming it, and give it a past epoch. Return None if it must be claimed.
+
+    That is so if it has rows, which only the latest epoch may read, or if reading it makes values that must be saved.
+    Raises OrbitError.
+    """
+    found = await records.peek(actor)
+    if found is None or found.state is None or found.spaces or not found.epoch:
+        return None
+    _, written = StateCodec(states).begin(found.state, None)
+    return None if written is None else replace(found, epoch=found.epoch - 1)
 
 
 class RecordChecks:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING
@@ -15,7 +16,7 @@ from weakref import proxy
 
 from orbit_lite.actors.call import ActorCall, Stage, current_call
 from orbit_lite.actors.calls.failures import method_failed
-from orbit_lite.actors.calls.freshness import RecordChecks
+from orbit_lite.actors.calls.freshness import RecordChecks, borrow, only_reads_state
 from orbit_lite.actors.calls.outages import note_failure
 from orbit_lite.actors.calls.routing import Moved
 from orbit_lite.actors.mailbox import MailboxState
@@ -76,6 +77,7 @@ class Lifecycle:
         "_fate",
         "_gone",
         "_host",
+        "_is_borrowed",
         "_is_permanent",
         "_mailbox",
         "_refusal",
@@ -94,6 +96,7 @@ class Lifecycle:
         self.is_outdated = False
         self.checked_period = 0
         self._checks: RecordChecks | None = None
+        self._is_borrowed = False
         self._is_permanent = self._type.idle_timeout(self._shared.config) is None
         self._activation: asyncio.Task[None] | None = None
         self._deactivation: asyncio.Task[None] | None = None
@@ -103,14 +106,16 @@ class Lifecycle:
 
     # ------------------------------------------------------------ activation
 
-    def open(self, opener: ActorCall | None) -> None:
+    def open(self, opener: ActorCall | None, borrowed: Life | None = None) -> None:
         """Start to activate the actor: create an instance of its class, and run its `on_activate` hook, if any.
 
         Args:
             opener: the call that causes the activation, if any. It is needed to detect a deadlock in which
                 `on_activate` calls an actor that is waiting for this activation.
+            borrowed: the record to begin with instead of claiming it; see `freshness`.
         """
         self._mailbox.begin()
+        self._is_borrowed = borrowed is not None
         if self._mailbox.is_moving:
             self._close(Moved("the actor has moved"))
             return
@@ -120,7 +125,7 @@ class Lifecycle:
         claimed = None
         must_wait = self._type.activates
         if not must_wait and self._type.state is not None:
-            claimed = self._claimed()
+            claimed = borrowed or self._claimed()
             must_wait = claimed is None
         if must_wait:
             self._activation = self._shared.spawn(self._activate(opener), f"activate {self._cell.reference}")
@@ -354,16 +359,19 @@ class Lifecycle:
             OrbitError: the call has ended meanwhile, as by its time limit.
         """
         durable = self._cell.durable
-        if durable is None and not (self._checks and self._checks.waiting):
-            return  # the activation reads the record
         # A read of an unchanged state leaves the record to the other node, which may be running a method.
         method = self._type.methods.get(call.method)
         is_reading = method is not None and method.is_read_only and call.transaction is None
+        may_borrow = not period and is_reading and method is not None and only_reads_state(self._type, method)
+        if durable is None and not may_borrow and not (self._checks and self._checks.waiting):
+            return  # the activation reads the record
         has_rows = durable is not None and bool(durable.turns.activation.buffer.names())
-        needs_claim = period > 0 or has_rows or not is_reading
+        needs_claim = period > 0 or has_rows or not (may_borrow if durable is None or self._is_borrowed else is_reading)
 
         async def check() -> None:
-            if self._mailbox.state is not MailboxState.CLOSED and self._cell.durable is not None:
+            if self._mailbox.state is MailboxState.NEW and may_borrow:
+                await self._open_borrowed(call)
+            elif self._mailbox.state is not MailboxState.CLOSED and self._cell.durable is not None:
                 await self.check_record(needs_claim=needs_claim)
 
         checks = self._checks = self._checks or RecordChecks()
@@ -371,6 +379,7 @@ class Lifecycle:
         try:
             await checks.wait(check, needs_claim=needs_claim)
         except asyncio.CancelledError as error:
+            self.close_unused()
             if call.was_cut() and call.ending is not None:
                 raise call.ending from error
             raise
@@ -378,6 +387,17 @@ class Lifecycle:
             self.checked_period = period
         if self._mailbox.state is MailboxState.CLOSED:
             raise Moved(f"{quote(str(call.reference))} has left meanwhile")
+
+    async def _open_borrowed(self, opener: ActorCall) -> None:
+        """Activate the actor without claiming its record, if that is possible; see `freshness`."""
+        records, states, deploys = self._shared.records, self._type.state, self._shared.deploys
+        if records is None or states is None or deploys is None:
+            return
+        with suppress(OrbitError):  # the usual activation reports that
+            await deploys.check(self._type.name)
+            borrowed = await borrow(records, self._cell.reference, states)
+            if borrowed is not None and self._mailbox.state is MailboxState.NEW and not self.is_outdated:
+                self.open(opener, borrowed)
 
     def move(self) -> None:
         """Deactivate the actor once its running call or transaction has ended, so that it can move to another node.

@@ -7,9 +7,10 @@ import logging
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -49,6 +50,11 @@ async def work(name: str) -> str:
 @dataclass
 class Notes:
     count: int = 0
+
+
+@dataclass
+class Tagged(Notes):
+    tag: str = field(default_factory=lambda: uuid4().hex)
 
 
 @actor("Errand")
@@ -174,6 +180,63 @@ async def test_reads_do_not_take_an_actor_from_a_strangers_running_method(pair: 
     ended.add("a")
     await working
     assert (await new.peek(), begun) == (2, {"a": 1})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["alone", "raft", "shards"])
+async def test_reads_fail_no_write_of_a_stranger_and_see_each(database_url: str, tmp_path: Path, kind: str) -> None:
+    raft = {"data_dir": tmp_path, "new_cluster": True}
+    settings = {"alone": {}, "raft": raft, "shards": {"shards": 2, "shard_carrier": "thread"}}[kind]
+    async with node_with(database_url) as old, node_with(database_url, **settings) as new:
+        await new.actor(Errand, "other").note()  # it has seen the stranger
+        for key in "abcd":
+            writer, reader = old.actor(Errand, key), new.actor(Errand, key)
+            await writer.note()
+            for count in range(1, 4):  # the first read activates the actor, and the others find it changed
+                working = asyncio.create_task(writer.work(name := f"{key} {count}"))
+                await until(lambda: begun[name])
+                assert await asyncio.gather(*(reader.peek() for _ in range(3))) == [count] * 3
+                ended.add(name)
+                await working
+            # A write that arrives together with a read takes the actor over.
+            assert await asyncio.gather(reader.peek(), reader.note(), reader.peek()) == [4, 5, 5]
+            assert await writer.note() == 6
+
+
+@pytest.mark.slow
+async def test_a_read_takes_the_actor_over_if_its_activation_may_write(database_url: str) -> None:
+    @actor("Errand")
+    class WithDefault(Errand):
+        state: Tagged
+
+        @read_only
+        async def tag(self) -> str:
+            return self.state.tag
+
+    @actor("Guest")
+    class Guest(Errand):
+        async def on_activate(self) -> None:
+            self.state.count += 1
+
+    async with node_with(database_url, Errand, Guest) as old:
+        await asyncio.gather(old.actor(Errand, "a").note(), old.actor(Guest, "a").note())
+        async with node_with(database_url, WithDefault, Guest) as new:
+            assert await new.actor(Guest, "a").peek() == 3
+            tag = await new.actor(WithDefault, "a").tag()
+            assert await old.actor(Errand, "a").note() == 2
+            assert await new.actor(WithDefault, "a").tag() == tag
+
+
+@pytest.mark.slow
+async def test_a_run_and_a_transaction_follow_a_read_beside_a_stranger(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = pair
+    ended.add("a")
+    for key in "run", "transaction":
+        await old.actor(Errand, key).note()
+        assert await new.actor(Errand, key).peek() == 1
+    assert await (await new.launch(new.actor(Errand, "run").method, "a")).result() == "a"
+    assert await new.transact(new.actor(Errand, "transaction").note) == 2
+    assert (await old.actor(Errand, "run").peek(), begun) == (2, {"a": 1})
 
 
 @pytest.mark.slow
