@@ -194,6 +194,8 @@ class Locator:
                     await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
                 return forward
             if (epoch := ownership.epoch_of(reference)) is None:
+                if (deploys := self._shared.deploys) is not None and reference.addressable_type in deploys.refused:
+                    await deploys.check(reference.addressable_type)  # it is pinned here, so the caller gets the reason
                 raise ownership.refusal(reference)
 
     def _outwaits(self, call: ActorCall, error: OrbitError) -> bool:

@@ -1,6 +1,7 @@
 """A node that refuses a class is not ready, and leaves that type to the members that serve it."""
 
 import asyncio
+import itertools
 import sys
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -61,9 +62,10 @@ async def start(places, tmp_path):
     nodes = []
     async with AsyncExitStack() as stack:
 
-        async def start(**states):
+        async def start(placement=(), **states):
             way = {"join": [nodes[0].url]} if nodes else {"new_cluster": True}
             settings = places or {"data_dir": tmp_path / str(len(nodes)), **way}
+            settings = {**settings, "node_id": f"n{len(nodes)}", "placement": dict(placement)}
             actors = [version(name, state) for name, state in states.items()]
             nodes.append(await stack.enter_async_context(OrbitNode(port=0, actors=actors, **settings)))
             return nodes[-1]
@@ -97,6 +99,34 @@ async def test_the_type_stays_with_the_old_member_until_an_operator_allows_the_c
     await until(lambda: new.readiness().is_ready)
     await until(lambda: len(old.directory.hosts_of("Account")) == 2)
     assert await credit_all(new, "Account") == {2}
+
+
+async def test_no_call_fails_while_such_a_node_joins(start):
+    async def load():
+        for first in itertools.count(12, 12):
+            assert await credit_all(old, "Account", first) == {1}
+            if is_done.is_set():
+                return
+
+    is_done = asyncio.Event()
+    old = await start(Account=Before)
+    await credit_all(old, "Account")
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(load())
+        new = await start(Account=After, Page=Before)
+        await until(lambda: new._left_to_others and old.directory.hosts_of("Page"))
+        await until(lambda: len(old.directory.hosts_of("Account")) == 1)
+        is_done.set()
+
+
+async def test_an_actor_that_is_pinned_to_such_a_node_gives_the_reason(start):
+    pins = {"Account:pinned": "n1"}
+    old = await start(pins, Account=Before)
+    await credit_all(old, "Account")
+    new = await start(pins, Account=After, Page=Before)
+    await until(lambda: new.directory.hosts_of("Page") and [*new.directory.hosts_of("Account")] == [old.node_id])
+    with pytest.raises(ClusterError, match=r"removes `state\.fax`"):
+        await new.actor("Account", "pinned").invoke("credit", timeout=5)
 
 
 async def test_callers_get_the_reason_once_no_member_serves_the_type(start):
