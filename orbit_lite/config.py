@@ -16,12 +16,15 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypeVar
 
 from orbit_lite._base.text import path_of, trim
 from orbit_lite.errors import ConfigurationError, Status, quote
 
 YEAR = 366 * 86_400.0
+#: The default of a setting that follows a rule of its own unless it is given a number.
+AUTO: Final = "auto"
+Auto = Literal["auto"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,27 +189,27 @@ def section(cls: type[Config], *, key: str = "", prefix: str = "", without: tupl
     return dataclasses.field(default_factory=cls, metadata=metadata)
 
 
-def whole(default: int | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
+def whole(default: int | Auto | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
     """Declare a setting that is a whole number from `low` to `high`.
 
     Args:
         none: a word, such as "off", that users may write to set the value None. Without it, None is not allowed.
         places: further arguments for `setting`.
     """
-    return setting(default, _within(WHOLE, low, high, "a whole number from {} to {}", none), **places)
+    return _numeric(default, _within(WHOLE, low, high, "a whole number from {} to {}"), none, places)
 
 
-def number(default: float | None, low: float, high: float, *, none: str | None = None, **places: Any) -> Any:
+def number(default: float | Auto | None, low: float, high: float, *, none: str | None = None, **places: Any) -> Any:
     """Declare a setting that is a number from `low` to `high`.
 
     Args:
         none: a word, such as "off", that users may write to set the value None. Without it, None is not allowed.
     """
-    return setting(default, _within(NUMBER, low, high, "from {:g} to {:g}", none), **places)
+    return _numeric(default, _within(NUMBER, low, high, "from {:g} to {:g}"), none, places)
 
 
 def seconds(
-    default: float | None, low: float = 0.0, high: float = YEAR, *, none: str | None = None, **places: Any
+    default: float | Auto | None, low: float = 0.0, high: float = YEAR, *, none: str | None = None, **places: Any
 ) -> Any:
     """Declare a setting that is a duration of `low` to `high` seconds.
 
@@ -214,16 +217,16 @@ def seconds(
         none: a word, such as "off", that users may write to set the value None.
         places: further arguments for `setting`.
     """
-    return setting(default, _within(DURATION, low, high, "from {:g} to {:g} seconds", none), **places)
+    return _numeric(default, _within(DURATION, low, high, "from {:g} to {:g} seconds"), none, places)
 
 
-def size(default: int | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
+def size(default: int | Auto | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
     """Declare a setting that is a size of `low` to `high` bytes.
 
     Args:
         none: a word, such as "off", that users may write to set the value None. Without it, None is not allowed.
     """
-    return setting(default, _within(SIZE, low, high, "from {} to {} bytes", none), **places)
+    return _numeric(default, _within(SIZE, low, high, "from {} to {} bytes"), none, places)
 
 
 def flag(default: bool, **places: Any) -> Any:
@@ -241,15 +244,21 @@ def statuses(default: frozenset[Status], **places: Any) -> Any:
     return setting(default, STATUSES, **places)
 
 
-def _within(kind: Kind, low: float, high: float, allowed: str, none: str | None = None) -> Kind:
+def _numeric(default: object, kind: Kind, none: str | None, places: dict[str, Any]) -> Any:
+    """Declare a setting that is a number of some kind. If its default is "auto", it takes that word, too."""
+    if default == AUTO:
+        kind = or_auto(kind)
+    return setting(default, kind if none is None else optional(kind, word=none), **places)
+
+
+def _within(kind: Kind, low: float, high: float, allowed: str) -> Kind:
     def read(value: object) -> Any:
         found = kind.read(value)
         if not low <= found <= high:
             raise ValueError(allowed.format(low, high))
         return found
 
-    limited = dataclasses.replace(kind, read=read)
-    return limited if none is None else optional(limited, word=none)
+    return dataclasses.replace(kind, read=read)
 
 
 # ---------------------------------------------------------------- kinds of plain values
@@ -314,16 +323,24 @@ def choice(options: Mapping[str, str]) -> Kind:
 
 def optional(kind: Kind, *, word: str = "off") -> Kind:
     """Return a setting's `Kind` (its parser) that accepts all that `kind` accepts, and also reads `word` as None."""
+    return dataclasses.replace(_or_word(kind, word, None), none=word)
 
+
+def or_auto(kind: Kind) -> Kind:
+    """Return a setting's `Kind` that accepts all that `kind` accepts, and also "auto"."""
+    return dataclasses.replace(_or_word(kind, AUTO, AUTO), show=lambda value: AUTO if value == AUTO else kind.show(value))
+
+
+def _or_word(kind: Kind, word: str, meaning: str | None) -> Kind:
     def read(value: object) -> Any:
-        if value is None or (isinstance(value, str) and value.lower() == word):
-            return None
+        if value is meaning or (isinstance(value, str) and value.lower() == word):
+            return meaning
         try:
             return kind.read(value)
         except ValueError as error:
             raise ValueError(f'{error}, or "{word}"') from error
 
-    return dataclasses.replace(kind, name=f'{kind.name}, or "{word}"', read=read, none=word)
+    return dataclasses.replace(kind, name=f'{kind.name}, or "{word}"', read=read)
 
 
 # ---------------------------------------------------------------- durations and sizes
@@ -354,11 +371,15 @@ if TYPE_CHECKING:
 
     _Seconds = _Converted[float, Duration]
     _OptionalSeconds = _Converted[float | None, Duration | None]
+    _AutoSeconds = _Converted[float | Auto, Duration]
+    _OptionalAutoSeconds = _Converted[float | Auto | None, Duration | None]
     _Names = _Converted[frozenset[str], Collection[str]]
     _Statuses = _Converted[frozenset[Status], set[Status] | frozenset[Status] | Collection[str]]
 else:
     _Seconds = float
     _OptionalSeconds = float | None
+    _AutoSeconds = float | Auto
+    _OptionalAutoSeconds = float | Auto | None
     _Names = frozenset[str]
     _Statuses = frozenset[Status]
 

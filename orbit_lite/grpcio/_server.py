@@ -29,7 +29,6 @@ from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._metadata import pairs_of, text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
 from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared_loop
-from orbit_lite.http2.http2_config import DefaultLimit
 from orbit_lite.rpc.endpoint import _shown
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
@@ -54,16 +53,17 @@ _BindError.__name__ = RuntimeError.__name__  # for logs, and for programs that c
 
 def _config_of(options: Options) -> ServerConfig:
     interval = options.seconds("http2.min_ping_interval_without_data_ms", 300_000, 0.0, 7200.0)
+    streams = options.number("max_concurrent_streams", 10_000)
     http2 = options.http2(
         ping_interval=interval if options.number("keepalive_permit_without_calls", 0) else 7200.0,
         ping_interval_with_streams=interval,
         ping_strikes=options.number("http2.max_ping_strikes", 2) or UNLIMITED,
-        reset_burst=DefaultLimit(10_000),
+        reset_burst=max(10_000, streams),
     )
     return ServerConfig(
         **options.transport(7_200_000),
         http2=http2,
-        max_concurrent_streams=options.number("max_concurrent_streams", 10_000),
+        max_concurrent_streams=streams,
         handshake_timeout=options.seconds("server_handshake_timeout_ms", 120_000),
         max_connection_idle=options.limit("max_connection_idle_ms"),
         max_connection_age=options.limit("max_connection_age_ms"),

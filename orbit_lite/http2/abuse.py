@@ -12,7 +12,8 @@ resets (rapid reset, CVE-2023-44487) has thousands a second and uses up the burs
 from __future__ import annotations
 
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
-from orbit_lite.http2.http2_config import DefaultLimit, Http2Config
+from orbit_lite.config import AUTO
+from orbit_lite.http2.http2_config import Http2Config
 
 #: A peer may send _WASTE_RATIO * (its useful bytes + _WASTE) bytes in all, plus _WASTE_RATE each second for PINGs.
 _WASTE_RATIO = 8
@@ -87,8 +88,8 @@ class Budgets:
     def __init__(self, config: Http2Config, now: float) -> None:
         self._config = config
         self._began = now
-        cancels = config.max_concurrent_streams if isinstance(config.reset_burst, DefaultLimit) else 0
-        self._resets = _Bucket(max(config.reset_burst, cancels), config.reset_rate)
+        cancels = config.max_concurrent_streams if config.reset_burst == AUTO else 0
+        self._resets = _Bucket(max(config._reset_burst, cancels), config.reset_rate)
         self._faults: _Bucket | None = None  # most connections have none
         self._settings = _Bucket(config.settings_burst, _SETTINGS_RATE)
         self._strikes = 0
@@ -147,7 +148,7 @@ class Budgets:
     def fault(self, now: float) -> None:
         """Charge the peer for a stream that we had to reset, because the peer broke a rule on it."""
         self._refill()
-        self._faults = self._faults or _Bucket(self._config.reset_burst, self._config.fault_rate)
+        self._faults = self._faults or _Bucket(self._config._reset_burst, self._config.fault_rate)
         if not self._faults.take(now):
             raise _calm("streams break the protocol again and again", b"too_many_resets", setting="fault_rate")
 

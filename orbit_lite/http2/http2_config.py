@@ -10,21 +10,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from orbit_lite.config import Config, _OptionalSeconds, _Seconds, flag, number, seconds, size, whole
+from orbit_lite.config import AUTO, Auto, Config, _OptionalSeconds, _Seconds, flag, number, seconds, size, whole
 
 KIB = 1 << 10
 MIB = 1 << 20
 DEFAULT_WINDOW = 65_535  # RFC 9113 §6.9.2
 LARGEST_WINDOW = (1 << 31) - 1
-
-
-class DefaultLimit(int):
-    """An int that marks a limit as left at its default, so that it can be told from a value that a program has set.
-
-    The library may raise a default limit on its own. It never raises a limit that a program has set.
-    """
-
-    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,9 +34,9 @@ class Http2Config(Config):
     with an equal share as its window, at least 64 KiB. A message that needs more waits until the connection can lend it
     the rest. A single message may exceed the budget."""
 
-    connection_window: int = size(DefaultLimit(4 * MIB), DEFAULT_WINDOW, LARGEST_WINDOW)
-    """The initial flow-control window of a whole connection. By default it reopens as bytes arrive. If you set it, it
-    reopens as they are read: it then bounds the unread bytes, and unread streams can stop the others."""
+    connection_window: int | Auto = size(AUTO, DEFAULT_WINDOW, LARGEST_WINDOW)
+    """The initial flow-control window of a whole connection. "auto" is 4 MiB, and reopens as bytes arrive. With a
+    size, it reopens as they are read: it then bounds the unread bytes, and unread streams can stop the others."""
 
     largest_window: int = size(16 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
     """Largest size to which adaptive_window may raise the windows."""
@@ -78,9 +69,9 @@ class Http2Config(Config):
     frame_timeout: _Seconds = seconds(30.0)
     """Time to complete a frame."""
 
-    reset_burst: int = whole(DefaultLimit(200), 0, 1 << 31)
-    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow. If you
-    set none, a burst may also cancel `max_concurrent_streams` calls."""
+    reset_burst: int | Auto = whole(AUTO, 0, 1 << 31)
+    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow.
+    "auto" is 200, and also lets a burst cancel `max_concurrent_streams` calls."""
 
     reset_rate: float = number(1000.0, 0.0, 1e9)
     """How many unanswered streams a peer may reset each second.
@@ -120,3 +111,11 @@ class Http2Config(Config):
     _allows_bare_paths = False
     # The smallest window with which a stream begins under a request_budget. This is no public setting either.
     _least_share = DEFAULT_WINDOW
+
+    @property
+    def _connection_window(self) -> int:
+        return 4 * MIB if self.connection_window == AUTO else self.connection_window
+
+    @property
+    def _reset_burst(self) -> int:
+        return 200 if self.reset_burst == AUTO else self.reset_burst

@@ -8,15 +8,16 @@ from typing import Any
 import pytest
 
 from orbit_lite.errors import ConfigurationError, Status
-from orbit_lite.rpc.rpc_config import PoolConfig, RetryConfig, ServerConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import PoolConfig, RetryConfig, ServerConfig, TransportConfig, toward_nodes
 
 
 def test_the_transport_has_the_defaults_of_orbit_rs() -> None:
+    assert (TransportConfig()._connect_timeout, toward_nodes(TransportConfig()).keep_alive_interval) == (5, 30)
     assert asdict(TransportConfig()) == {
         "max_connections_per_endpoint": 10,
-        "connect_timeout": 5.0,
+        "connect_timeout": "auto",
         "request_timeout": 30.0,
-        "keep_alive_interval": 30.0,
+        "keep_alive_interval": "auto",
         "keep_alive_timeout": 10.0,
         "max_message_size": 16 * 1024 * 1024,
         "max_send_size": None,
@@ -73,6 +74,9 @@ def test_a_wrong_transport_setting_is_named(changes: dict[str, Any], message: st
         (RetryConfig, {"backoff_max": -1}, "backoff_max=-1"),
         (RetryConfig, {"budget_tokens": -1}, "budget_tokens=-1"),
         (RetryConfig, {"budget_ratio": 2}, "budget_ratio=2"),
+        (RetryConfig, {"budget_ratio": 0.5}, "budget_ratio=0.5: needs budget_tokens"),
+        (RetryConfig, {"jitter": None}, 'jitter=None: must be a number, or "auto"'),
+        (RetryConfig, {"backoff_max": "auto"}, "backoff_max='auto': must be seconds"),
         (RetryConfig, {"idempotent_methods": frozenset({"p.S/M"})}, "written as /package.Service/Method"),
         (RetryConfig, {"retryable_codes": frozenset({Status.OK})}, "statuses of failures"),
         (PoolConfig, {"soft_stream_limit": 0}, "soft_stream_limit=0"),

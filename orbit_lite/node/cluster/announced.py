@@ -47,7 +47,7 @@ class AnnouncedMembership(Membership):
         config = node.config
         self.directory = AnnouncedDirectory(
             node.node_id,
-            lease_duration=config.lease_duration,
+            lease_duration=config._lease_duration,
             placement=Placement(config.placement),
             seeds={**config.partners, **config.seed_nodes},
         )

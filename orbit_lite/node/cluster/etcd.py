@@ -69,7 +69,7 @@ class EtcdMembership(Membership):
         self.refuse_to_run = node.refuse_to_run
         directory = self.directory = EtcdDirectory(
             self._server.store,
-            partial(DirectoryPeerClient, node.pool, max(lease, config.lease_duration) * PATIENCE),
+            partial(DirectoryPeerClient, node.pool, max(lease, config._lease_duration) * PATIENCE),
             self,
             incarnation=node.incarnation,
             lease_duration=lease,
@@ -215,7 +215,7 @@ class _RaftClaim:
     """
 
     def __init__(self, node: LocalNode, raft: ReplicatedState, url: str) -> None:
-        self.directory = ReplicatedDirectory(raft.consensus, raft.directory, lease_duration=node.config.lease_duration)
+        self.directory = ReplicatedDirectory(raft.consensus, raft.directory, lease_duration=node.config._lease_duration)
         self._waits = "it has not reached its Raft group yet"
         self._node = node
         self._url = url

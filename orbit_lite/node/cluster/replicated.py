@@ -49,7 +49,7 @@ class ReplicatedMembership(Membership):
 
     def __init__(self, node: LocalNode, raft: ReplicatedState) -> None:
         config, failover = node.config, failover_of(node.config)
-        lease = max(config.lease_duration, failover)
+        lease = max(config._lease_duration, failover)
         self._node = node
         self._machine = raft.directory
         self._consensus = raft.consensus

@@ -12,6 +12,8 @@ from orbit_lite.actors import ActorConfig
 from orbit_lite.actors.model.limits import check_cluster_id
 from orbit_lite.actors.store.data_dir import CLUSTER_FILE
 from orbit_lite.config import (
+    AUTO,
+    _AutoSeconds,
     FLAG,
     NAMES,
     PATH,
@@ -60,12 +62,6 @@ LOG_LEVELS = {
 CARRIERS = {name: name for name in ("process", "thread", "interpreter")}
 _RELEASES = {number: number for number in RELEASED}
 LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
-
-
-class _Unset(float):
-    """A float that is a default value, so that it can be distinguished from an equal value that a user has set."""
-
-    __slots__ = ()
 
 
 #: Seconds after which a cluster replaces a silent node, unless a setting says otherwise.
@@ -173,12 +169,12 @@ class NodeConfig(Config):
     """How long a silent node keeps its actors, with Raft or `directory`. A shorter time makes failovers quicker, but
     then even a short pause of a node stops its actors. With Raft, a node that notices delays extends the time up to
     fourfold, to at most `lease_duration`. With `directory`, actors move after 1.7 times this time. The default is 2 s
-    with Raft and 4 s with `directory`, or `lease_duration` if you have set that."""
+    with Raft and 4 s with `directory`, or `lease_duration` if that is not "auto"."""
 
-    lease_duration: _Seconds = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
+    lease_duration: _AutoSeconds = seconds(AUTO, 0.2, 86_400.0, key="cluster.lease_duration")
     """How long a silent node keeps its actors where `failover_timeout` does not apply: without Raft and `directory`,
     and for a voter without which there is no majority. It must be at least twice `announce_interval`. The running jobs
-    and steps of a silent node begin again after twice this time."""
+    and steps of a silent node begin again after twice this time. "auto" is 15 s."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """How many nodes start together. For up to 10 s after its start, a node places no actor until this many nodes have
@@ -251,14 +247,18 @@ class NodeConfig(Config):
     allow_remote_drain: bool = flag(False, key="drain.allow_remote", variable="ORBIT_DRAIN_ALLOW_REMOTE")
     """Let other machines ask this node to drain and stop."""
 
+    @property
+    def _lease_duration(self) -> float:
+        return 15.0 if self.lease_duration == AUTO else self.lease_duration
+
     def _check_together(self) -> None:
         check_cluster_id(self.cluster_id)
         if self.node_id is not None and node_of(self.node_id) != self.node_id:
             raise ConfigurationError(f"node_id={quote(self.node_id.key)!r}: only the ids of shards end in /shard-N")
         least = 2 * self.announce_interval
-        if self.lease_duration < least:
+        if self._lease_duration < least:
             raise ConfigurationError(
-                f"lease_duration={self.lease_duration!r}: must be at least {least:g}, twice announce_interval"
+                f"lease_duration={self._lease_duration!r}: must be at least {least:g}, twice announce_interval"
             )
         if self.new_cluster and self.join:
             raise ConfigurationError("new_cluster=true: a node that founds a cluster cannot join another one, see join")
@@ -295,6 +295,6 @@ def failover_of(config: NodeConfig) -> float:
     """Return the effective `failover_timeout` in seconds: the configured value, or else its default."""
     if config.failover_timeout is not None:
         return config.failover_timeout
-    if not isinstance(config.lease_duration, _Unset):
+    if config.lease_duration != AUTO:
         return config.lease_duration
     return _FAILOVER if config.directory is None else _FAILOVER_ON_ETCD

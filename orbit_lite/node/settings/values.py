@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from orbit_lite._base.text import ip_of
-from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
+from orbit_lite.config import AUTO, WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
 from orbit_lite.model.shards import MAX_SHARDS
@@ -123,8 +123,6 @@ def _read_placement(value: object) -> dict[str, NodeId]:
     return {str(name): _read_node_id(node) for name, node in value.items()}
 
 
-#: Instead of a port: the usual one, or the next that is free.
-AUTO = "auto"
 #: How the URL of a PostgreSQL database begins.
 DATABASE_SCHEMES = ("postgresql://", "postgres://")
 

@@ -256,7 +256,7 @@ class Supervisor:
             yield keep_from_children(listener)
 
     def _make_slot(self, index: int, unix: socket.socket) -> Slot:
-        config, lease = self._config, max(self._config.lease_duration, failover_of(self._config))
+        config, lease = self._config, max(self._config._lease_duration, failover_of(self._config))
         port = config.shard_port and config.shard_port + index - 1
         tcp = self._owned.enter_context(listen(config.bind, port, option="--shard-port"))
         self._ports.append(tcp.getsockname()[1])

@@ -64,7 +64,7 @@ class _Cluster(Cluster):
     """
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
-        return super()._new_member(node_id, runner_patience=2 * NodeConfig().lease_duration, **options)
+        return super()._new_member(node_id, runner_patience=2 * NodeConfig()._lease_duration, **options)
 
 
 class MemoryCluster(ActorAccess):

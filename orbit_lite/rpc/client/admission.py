@@ -25,7 +25,8 @@ from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, BreakerState, is_fault
 from orbit_lite.rpc.client.calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
-from orbit_lite.rpc.rpc_config import BreakerConfig, DefaultValue
+from orbit_lite.config import AUTO
+from orbit_lite.rpc.rpc_config import BreakerConfig
 from orbit_lite.rpc.wire.overload import was_shed
 from orbit_lite.telemetry.metrics import Sample
 
@@ -47,8 +48,8 @@ class Admission:
     def __init__(self, url: str, config: BreakerConfig, *, bounds_queue: bool = True) -> None:
         self._bounds_queue = bounds_queue
         self.config = config
-        has_default_times = all(isinstance(time, DefaultValue) for time in (config.open_time, config.max_open_time))
-        self.breaker = Breaker(config, config.open_time if has_default_times else inf)
+        is_auto = config.open_time == config.max_open_time == AUTO
+        self.breaker = Breaker(config, config._open_time if is_auto else inf)
         self.limit = ConcurrencyLimit(config.latency_tolerance)
         #: While this is false, calls need neither `admit` nor `succeeded`.
         self.is_active = self.limit.is_active

@@ -20,6 +20,7 @@ from orbit_lite._base.background import Tasks
 from orbit_lite._base.runtime.finalizers import collect_while_stuck
 from orbit_lite._base.runtime.futures import settle
 from orbit_lite._base.runtime.loop_hooks import cancel_before_close
+from orbit_lite.config import AUTO
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import MAX_WAITING, Assignment, Postponed, Slot, Waiter
@@ -29,7 +30,7 @@ from orbit_lite.rpc.client.calls.limit_pause import LimitPause
 from orbit_lite.rpc.client.calls.record import Holdup
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
-from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, has_budget, throttling_of
+from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, throttling_of
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
@@ -157,7 +158,7 @@ class PoolEndpoint:
         self.policy = policy
         #: The retry budget. Unless the program has asked for a budget, only callers with a failover spend it.
         self.budget = RetryBudget(policy.config, throttling_of(policy.config))
-        self._usual_budget = self.budget if has_budget(policy.config) else RetryBudget(policy.config)
+        self._usual_budget = RetryBudget(policy.config) if policy.config.budget_tokens == AUTO else self.budget
         self._rules: dict[tuple[str, bool], RetryRules] = {}  # the results of `retry_rules`, for speed
         self.retry_log = LogLimit(LOGGED_RETRIES)
         self.limit_pause = LimitPause()
@@ -241,7 +242,7 @@ class PoolEndpoint:
             if self.assignment.is_current(slot, now):
                 return slot
             self.release(slot)  # the peer has changed its limit, or the process has forked
-        patience = self.config.connect_timeout
+        patience = self.config._connect_timeout
         if deadline is not None:
             patience = min(patience, deadline.remaining(now))
         try:

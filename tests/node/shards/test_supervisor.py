@@ -406,7 +406,7 @@ async def test_a_shard_that_hangs_makes_the_node_unready_and_is_replaced_after_a
         slot_of(node).tick(6.0)
         assert node.readiness().problems[0].startswith("shard 1 does not answer")
         assert node.readiness().is_live
-        slot_of(node).tick(node.config.lease_duration)
+        slot_of(node).tick(node.config._lease_duration)
         await until(lambda: node.readiness().is_ready)
         assert await total(node, "orbit_shard_restarts_total") == 1
 
@@ -414,7 +414,7 @@ async def test_a_shard_that_hangs_makes_the_node_unready_and_is_replaced_after_a
 async def test_a_shard_refuses_to_replace_one_of_another_version(monkeypatch: pytest.MonkeyPatch) -> None:
     async with sharded() as node:
         monkeypatch.setattr("orbit_lite.node.shards.shard.__version__", "99")
-        slot_of(node).tick(2 * node.config.lease_duration)
+        slot_of(node).tick(2 * node.config._lease_duration)
         await until(lambda: "orbit-lite 99 is installed now" in "".join(node.readiness().problems))
         assert not node.readiness().is_ready
 

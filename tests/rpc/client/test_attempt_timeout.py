@@ -164,7 +164,7 @@ async def test_the_deadline_of_the_caller_still_ends_the_call(connect: Any, way:
 
 
 async def test_calls_that_stall_together_all_succeed_and_spend_the_budget(connect: Any, way: Any) -> None:
-    ends = await connect(stall_if_limited, SHORT, retries=100, budget_ratio=0)
+    ends = await connect(stall_if_limited, SHORT, retries=100, budget_tokens=10, budget_ratio=0)
     ask = way(ends)
     assert await asyncio.gather(*(ask() for _ in range(20))) == [REQUEST] * 20
     errors = ends.pool.stats.total_errors

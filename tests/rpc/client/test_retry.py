@@ -237,9 +237,9 @@ def test_errors_that_are_never_retried_do_not_use_the_budget() -> None:
 
 @pytest.mark.parametrize(
     ("settings", "retries"),
-    [({}, 20), ({"budget_tokens": 10}, 4), ({"budget_ratio": 0.1}, 4), ({"budget_tokens": 0, "budget_ratio": 0.1}, 20)],
+    [({}, 20), ({"budget_tokens": 10}, 4), ({"budget_ratio": 0.1}, 20), ({"budget_tokens": 0, "budget_ratio": 0.1}, 20)],
 )
-def test_either_field_turns_the_budget_on(settings, retries):
+def test_only_budget_tokens_turns_the_budget_on(settings, retries):
     config = replace(pickle.loads(pickle.dumps(RetryConfig(**settings))), backoff_max=1)  # noqa: S301
     budget = RetryBudget(config)
     assert sum(decide(ConnectError("refused"), budget=budget) is not None for _ in range(20)) == retries

@@ -114,8 +114,8 @@ def use_blocking(address: str) -> None:
 
 
 async def main() -> None:
-    config = replace(TransportConfig(connect_timeout=MINUTE, tcp_keepalive=None), request_timeout=MINUTE)
-    assert assert_type(config.connect_timeout, float) == 60
+    config = replace(TransportConfig(connect_timeout=MINUTE, keep_alive_interval="auto"), request_timeout=MINUTE)
+    assert assert_type(config.request_timeout, float) == 60
     assert RaftConfig(election_timeout_max=MINUTE).election_timeout_max == 60
     retry = RetryConfig(idempotent_methods={"/notes.Notes/Clear"}, retryable_codes={Status.UNAVAILABLE})
     app = ServerApp([Notes()], guard=check_token, interceptors=[validate], config=ServerConfig(cancel_grace=MINUTE))
