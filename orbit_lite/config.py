@@ -328,7 +328,9 @@ def optional(kind: Kind, *, word: str = "off") -> Kind:
 
 def or_auto(kind: Kind) -> Kind:
     """Return a setting's `Kind` that accepts all that `kind` accepts, and also "auto"."""
-    return dataclasses.replace(_or_word(kind, AUTO, AUTO), show=lambda value: AUTO if value == AUTO else kind.show(value))
+    return dataclasses.replace(
+        _or_word(kind, AUTO, AUTO), show=lambda value: AUTO if value == AUTO else kind.show(value)
+    )
 
 
 def _or_word(kind: Kind, word: str, meaning: str | None) -> Kind:

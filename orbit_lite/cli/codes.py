@@ -202,13 +202,11 @@ CODES: dict[str, Explanation] = {
     "ORB-1320": Explanation(
         "LoadShed",
         "Calls keep waiting longer than `max_queue_time` for the server's event loop, or this call has waited "
-        "`max_thread_wait` for a thread. Or too many calls run: `max_concurrent_calls`, or so many of one method that "
-        "they expire in their handlers. The server has refused this call, or the client has held it back. The call "
-        "did not run, unless `executed` says otherwise.",
+        "`max_thread_wait` for a thread. Or the server runs `max_concurrent_calls` calls. The server has refused this "
+        "call, or the client has held it back. The call did not run, unless `executed` says otherwise.",
         "`orbit_server_shed_total` counts the calls. In a cluster, `orbit-lite top` shows the busy actor types.",
-        "Add servers or workers, or move blocking work to threads. If calls expire in their handlers, enlarge what "
-        "they wait for, such as a database's pool. In a cluster, add nodes or shards. Calls of actors are retried "
-        "until their timeout.",
+        "Add servers or workers, or move blocking work to threads. In a cluster, add nodes or shards. Calls of "
+        "actors are retried until their timeout.",
     ),
     "ORB-1330": Explanation(
         "StateUnavailable",

@@ -11,8 +11,8 @@ resets (rapid reset, CVE-2023-44487) has thousands a second and uses up the burs
 
 from __future__ import annotations
 
-from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.config import AUTO
+from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.http2_config import Http2Config
 
 #: A peer may send _WASTE_RATIO * (its useful bytes + _WASTE) bytes in all, plus _WASTE_RATE each second for PINGs.

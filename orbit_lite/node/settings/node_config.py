@@ -13,12 +13,12 @@ from orbit_lite.actors.model.limits import check_cluster_id
 from orbit_lite.actors.store.data_dir import CLUSTER_FILE
 from orbit_lite.config import (
     AUTO,
-    _AutoSeconds,
     FLAG,
     NAMES,
     PATH,
     TEXT,
     Config,
+    _AutoSeconds,
     _OptionalSeconds,
     _Seconds,
     choice,

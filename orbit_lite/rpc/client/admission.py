@@ -20,12 +20,12 @@ from math import inf
 from time import monotonic
 
 from orbit_lite._base.runtime.loop_hooks import cancel_before_close
+from orbit_lite.config import AUTO
 from orbit_lite.errors import BreakerOpen, ConnectionLost, LoadShed, OrbitError, OverloadedError
 from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, BreakerState, is_fault
 from orbit_lite.rpc.client.calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
-from orbit_lite.config import AUTO
 from orbit_lite.rpc.rpc_config import BreakerConfig
 from orbit_lite.rpc.wire.overload import was_shed
 from orbit_lite.telemetry.metrics import Sample

@@ -104,7 +104,7 @@ class Gate:
         elif self._crowded and self.is_crowded(stream):
             self.refuse(stream, refusing(CROWDED, head.path), head.path)
         elif (queue.is_due and (shed := queue.inspect(stream, block, head)) is not None) or (
-            self.places.held and (shed := self.places.inspect(block, head)) is not None
+            self.places.held and (shed := self.places.inspect(block)) is not None
         ):
             self.refuse(stream, refusing(shed, head.path), head.path)
         else:

@@ -1,7 +1,8 @@
-"""A server whose handlers queue for a full pool keeps answering, sheds the surplus unrun, and says why."""
+"""A server whose handlers queue for a full pool refuses no call, and keeps answering behind a `CallLimit`."""
 
 import asyncio
 from collections import Counter
+from contextlib import nullcontext
 from itertools import count
 from random import Random
 
@@ -9,7 +10,7 @@ import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite import rpc
-from orbit_lite.errors import Executed, LoadShed, OrbitError
+from orbit_lite.errors import OrbitError
 
 BUY, LOOK = "/test.Shop/Buy", "/test.Shop/Look"
 CAPACITY, TIMEOUT, SECONDS = 20, 2, 16
@@ -20,11 +21,10 @@ class Shop:
 
     def __init__(self):
         self.pool = asyncio.Semaphore(5)
-        self.begun = set()
+        self.limit = rpc.CallLimit(5)
 
     async def buy(self, call):
-        self.begun.add(await call.recv_message())
-        async with self.pool:
+        async with self.limit, self.pool:
             await asyncio.sleep(5 / CAPACITY)
         await call.send_message(b"")
 
@@ -37,14 +37,14 @@ class Shop:
         return {path: Handler(one, Cardinality.UNARY_UNARY, bytes, bytes) for path, one in handlers.items()}
 
 
-async def overload(channel, **options):
+async def overload(channel):
     """Offer twice the capacity. Return the outcome of each call of the second half, by its path and request."""
     loop, dice, numbers, outcomes = asyncio.get_running_loop(), Random(0), count(), {}
 
     async def call(path, is_counted):
         request, outcome = b"%d" % next(numbers), None
         try:
-            await channel.unary_unary(path, request, bytes, timeout=TIMEOUT, **options)
+            await channel.unary_unary(path, request, bytes, timeout=TIMEOUT)
         except OrbitError as error:
             outcome = error
         if is_counted:
@@ -75,27 +75,16 @@ async def channel(request, shop):
 
 @pytest.mark.slow
 @pytest.mark.gate
-async def test_a_full_pool_answers_at_its_capacity_and_other_methods_go_on(shop, channel, caplog):
+async def test_a_full_pool_answers_at_its_capacity_and_other_methods_go_on(channel):
     outcomes = await overload(channel)
     answered = Counter(path for (path, _), error in outcomes.items() if error is None)
     assert answered[BUY] >= 0.85 * CAPACITY * SECONDS / 2
     assert answered[LOOK] == sum(path == LOOK for path, _ in outcomes)
-
-    shed = {request: error for (_, request), error in outcomes.items() if isinstance(error, LoadShed)}
-    assert shed
-    assert shop.begun.isdisjoint(shed)
-    cause = f"calls of {BUY} have expired in their handlers"
-    assert {(error.executed, cause in error.message) for error in shed.values()} == {(Executed.NO, True)}
-    assert cause in caplog.text
+    assert {type(error) for error in outcomes.values()} == {type(None), rpc.DeadlineExceeded}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("config", "metadata"), [(rpc.ServerConfig(max_queue_time=None), {}), (None, {"orbit-critical": "1"})]
-)
-async def test_what_is_never_shed_gets_no_limit(shop, config, metadata):
-    async with rpc.Server([shop], config=config) as server:
-        await server.start("127.0.0.1", 0)
-        async with rpc.Channel("127.0.0.1", server.port) as channel:
-            outcomes = await overload(channel, metadata=metadata)
+async def test_a_server_limits_no_method_by_itself(shop, channel):
+    shop.limit = nullcontext()
+    outcomes = await overload(channel)
     assert {type(error) for error in outcomes.values()} == {type(None), rpc.DeadlineExceeded}

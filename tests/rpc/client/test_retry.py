@@ -237,7 +237,12 @@ def test_errors_that_are_never_retried_do_not_use_the_budget() -> None:
 
 @pytest.mark.parametrize(
     ("settings", "retries"),
-    [({}, 20), ({"budget_tokens": 10}, 4), ({"budget_ratio": 0.1}, 20), ({"budget_tokens": 0, "budget_ratio": 0.1}, 20)],
+    [
+        ({}, 20),
+        ({"budget_tokens": 10}, 4),
+        ({"budget_ratio": 0.1}, 20),
+        ({"budget_tokens": 0, "budget_ratio": 0.1}, 20),
+    ],
 )
 def test_only_budget_tokens_turns_the_budget_on(settings, retries):
     config = replace(pickle.loads(pickle.dumps(RetryConfig(**settings))), backoff_max=1)  # noqa: S301
