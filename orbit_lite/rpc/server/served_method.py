@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.log_limit import LogLimit
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
 from orbit_lite.rpc.server.threads.call_jobs import Threads
-from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted, RpcError
 from orbit_lite.rpc.wire.framing import RESULT_PATHS, Framed, framer
 from orbit_lite.rpc.wire.serialization import encoder
 from orbit_lite.rpc.wire.sub_messages import request_decoder
@@ -88,18 +86,3 @@ class ServedMethod:
         """
         if self.stats is not None and len(self.stats.requests.new) + len(self.stats.replies.new) >= BATCH:
             self.stats.sort_in()
-
-
-def decode_request(served: ServedMethod, data: bytes) -> Any:
-    """Decode a request, on any thread. Raises the error of `undecodable`."""
-    try:
-        return served.decode(data)
-    except OrbitError as error:
-        raise undecodable(error) from error
-
-
-def undecodable(error: OrbitError) -> RpcError:
-    """Return the error that the caller gets for a request whose decoding has raised `error`."""
-    if isinstance(error, ResourceExhausted):
-        return ResourceExhausted(error.message, retryable=False)
-    return Internal(f"the request cannot be decoded: {error.message}")

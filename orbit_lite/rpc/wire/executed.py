@@ -39,6 +39,11 @@ def concluded(reply: StatusReply) -> Executed:
     return rpc_error(reply.status, "", metadata=reply.metadata).executed
 
 
+def without_yes(reply: StatusReply) -> StatusReply:
+    """Return the reply of a failed call, with metadata that says MAYBE if a caller would otherwise conclude YES."""
+    return saying(reply, Executed.MAYBE) if concluded(reply) is Executed.YES else reply
+
+
 def saying(reply: StatusReply, executed: Executed) -> StatusReply:
     """Return the reply with metadata that says `executed`.
 

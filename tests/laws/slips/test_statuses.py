@@ -1,6 +1,5 @@
-"""Statuses that are equal have equal hashes, so that `==`, a tuple, a set and a dict all give the same answer."""
+"""Comparing statuses raises nothing. Within one enum, `==`, a tuple, a set and a dict all give the same answer."""
 
-import operator
 from itertools import product
 
 import grpclib.const
@@ -26,9 +25,8 @@ def test_an_error_is_found_in_a_table_of_each_kind():
     assert error.code in {5, 10}
 
 
-@pytest.mark.parametrize("compare", [operator.eq, operator.ne])
 @pytest.mark.parametrize("is_ours_first", [False, True])
-def test_the_same_status_of_the_two_enums_is_never_silently_unequal(is_ours_first, compare):
-    pair = NotFound("no note 7").status, Status.NOT_FOUND
-    with pytest.raises(TypeError, match=r"error\.code"):
-        compare(*(reversed(pair) if is_ours_first else pair))
+def test_the_statuses_of_the_two_enums_compare_by_number(is_ours_first):
+    for ours, theirs in product(Status, grpclib.const.Status):
+        left, right = (ours, theirs) if is_ours_first else (theirs, ours)
+        assert (left == right, left != right) == (ours.name == theirs.name, ours.name != theirs.name)

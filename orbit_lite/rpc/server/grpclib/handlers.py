@@ -25,7 +25,7 @@ from orbit_lite.rpc.server.guards import run_guards
 from orbit_lite.rpc.server.routes import Guard
 from orbit_lite.rpc.tls import CallerIdentity
 from orbit_lite.rpc.wire.errors import StatusReply
-from orbit_lite.rpc.wire.executed import concluded, refusing
+from orbit_lite.rpc.wire.executed import concluded, refusing, without_yes
 from orbit_lite.rpc.wire.metadata import Metadata
 
 _Recognise = Callable[[Mapping[str, Any] | None], CallerIdentity | None]
@@ -133,7 +133,7 @@ async def _admit(guard: Decider, call: _Call, stream: Any) -> bool:
             reply = status_of(error)
             if Executed.NO in (error.executed, concluded(reply)):
                 reply = refusing(reply, call.method.path)
-            await _send_status(stream, reply)
+            await _send_status(stream, without_yes(reply))
             return False
     task = asyncio.current_task()
     if task is not None and task.cancelling():  # the call is over, and the guard has caught its cancellation
