@@ -5,14 +5,14 @@ from __future__ import annotations
 import base64
 import sys
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from orbit_lite._base.text import decode, path_of
+from orbit_lite._base.text import decode, path_of, read_small
 from orbit_lite.cli.develop.call_problems import NO_REFLECTION, UNDESCRIBED_HINT, WEB_HINT, problem_of
 from orbit_lite.cli.options import json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from orbit_lite.rpc import ClientCall
 
 _FILE = UserPath(exists=True)
+#: A file may be as large as a message by default. A pipe is for streams, and for servers that take more.
+_MOST_FILE_BYTES, _MOST_PIPED_BYTES = 16 << 20, 256 << 20
 
 
 def _authority(context: click.Context, option: click.Parameter, text: str | None) -> str | None:
@@ -107,8 +109,9 @@ def call(
     orbit-lite call HOST:PORT describe [SYMBOL]        print declarations, as in .proto files
     orbit-lite call HOST:PORT SERVICE/METHOD -d JSON   call a method
 
-    A stream has one message a line. All requests are read and checked before the first is sent. Without --data, a
-    single request is {}, and a stream is empty. Write binary metadata (NAME ends in -bin) in base64.
+    A stream has one message a line. All requests are read and checked before the first is sent: up to 16 MiB from
+    a file, and 256 MiB from stdin. Without --data, a single request is {}, and a stream is empty. Write binary
+    metadata (NAME ends in -bin) in base64.
     """
     _check_tls(address, plaintext=plaintext, has_files=bool(certificate or roots))
     if key is not None and certificate is None:
@@ -159,18 +162,18 @@ def read_data(text: str, what: str = "--data") -> Json:
 
 
 def _read_text(text: str, what: str) -> str:
-    if text.startswith("@"):
-        name = "stdin" if text == "@-" else text[1:]
-        try:
-            data = sys.stdin.buffer.read() if text == "@-" else path_of(text[1:]).read_bytes()
-        except (OSError, ValueError) as error:
-            reason = error.strerror if isinstance(error, OSError) else f"must be {error}"
-            raise IoError(f"{what}: cannot read {quote(name)!r}: {reason}") from error
-        try:
-            text = decode(data)
-        except ValueError as error:
-            raise ParseError(f"{what}: {quote(name)!r} {error}") from error
-    return text
+    if not text.startswith("@"):
+        return text
+    name, most = ("stdin", _MOST_PIPED_BYTES) if text == "@-" else (text[1:], _MOST_FILE_BYTES)
+    try:
+        with nullcontext(sys.stdin.buffer) if text == "@-" else path_of(name).open("rb") as file:
+            try:
+                return decode(read_small(file, most))
+            except ValueError as error:
+                raise ParseError(f"{what}: {quote(name)!r} {error}") from error
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else f"must be {error}"
+        raise IoError(f"{what}: cannot read {quote(name)!r}: {reason}") from error
 
 
 def _parse_json(text: str, what: str) -> Json:

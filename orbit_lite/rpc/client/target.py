@@ -22,7 +22,8 @@ from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.framing import RESULT_PATHS, framer
 from orbit_lite.rpc.wire.headers import RequestHeads
 from orbit_lite.rpc.wire.metadata import Metadata
-from orbit_lite.rpc.wire.serialization import decoder, encoder
+from orbit_lite.rpc.wire.serialization import encoder
+from orbit_lite.rpc.wire.sub_messages import limited_decoder
 from orbit_lite.telemetry.metrics import MethodStats
 
 if TYPE_CHECKING:
@@ -49,12 +50,12 @@ class UnaryMethod(Generic[R]):
 
     __slots__ = ("decode", "frame", "method", "path", "stats")
 
-    def __init__(self, method: Method, max_size: int, *, packed: bool | str) -> None:
+    def __init__(self, method: Method, max_size: int, max_reply_size: int, *, packed: bool | str) -> None:
         self.method = method
         self.path = method.path
         self.stats: MethodStats | None = None
         self.frame = framer(encoder(method.request_type), max_size, packed=packed, apart=True)
-        self.decode: Callable[[bytes], Any] = decoder(method.reply_type)
+        self.decode: Callable[[bytes], Any] = limited_decoder(method.reply_type, max_reply_size)
 
 
 class Target:
@@ -154,7 +155,7 @@ class Target:
         method = method_of(path, UNARY, request_type, reply_type)
         # Calls of `make_call` convert their messages themselves, and a user's codec may take any type.
         converted = method if self.make_call is None else method_of(path, UNARY, bytes, bytes)
-        known = UnaryMethod(converted, self.max_request_size, packed=self.packed)
+        known = UnaryMethod(converted, self.max_request_size, self.largest_reply(path), packed=self.packed)
         known.method = method
         self._methods[path] = known
         return known

@@ -11,7 +11,7 @@ from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
 from orbit_lite.rpc.server.threads.call_jobs import Threads
 from orbit_lite.rpc.wire.framing import RESULT_PATHS, Framed, framer
 from orbit_lite.rpc.wire.serialization import encoder
-from orbit_lite.rpc.wire.sub_messages import request_decoder
+from orbit_lite.rpc.wire.sub_messages import limited_decoder
 from orbit_lite.telemetry.metrics import BATCH, Histogram, MethodStats
 
 
@@ -67,7 +67,7 @@ class ServedMethod:
         self._failure_log = LogLimit(lines=10)  # for the errors that its handler lets pass
         self.max_size = max_size
         self.max_send_size = max_send_size or max_size
-        self.decode: Callable[[bytes], Any] = request_decoder(method.request_type, max_size)
+        self.decode: Callable[[bytes], Any] = limited_decoder(method.request_type, max_size)
         write, record = encoder(method.reply_type), None
         if stats is not None:
             self.decode = _measured(self.decode, stats.requests)

@@ -1,9 +1,9 @@
-"""Refuse a request with so many sub-messages that decoding it could exhaust the server's memory."""
+"""Refuse a request or a reply with so many sub-messages that decoding it could exhaust the memory."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 import betterproto
@@ -13,7 +13,7 @@ from orbit_lite.codec.counting import harmless_size, has_too_many
 from orbit_lite.rpc.wire.errors import ResourceExhausted
 from orbit_lite.rpc.wire.serialization import Coded, decoder
 
-#: A request may have one sub-message for each 8 bytes of `max_message_size`. The smallest real ones, such as a point
+#: A message may have one sub-message for each 8 bytes of `max_message_size`. The smallest real ones, such as a point
 #: with two small coordinates, have about that size.
 _BYTES_FOR_EACH = 8
 
@@ -21,7 +21,8 @@ _BYTES_FOR_EACH = 8
 _LEAST_LIMIT = 2**21
 
 
-def request_decoder(message_type: Any, max_size: int) -> Callable[[bytes], object]:
+@lru_cache(maxsize=4096)
+def limited_decoder(message_type: Any, max_size: int) -> Callable[[bytes], object]:
     """Return a function like that of `decoder`, which also raises ResourceExhausted for too many sub-messages."""
     if isinstance(message_type, Coded) or not issubclass(message_type, betterproto.Message):
         return decoder(message_type)
@@ -30,7 +31,7 @@ def request_decoder(message_type: Any, max_size: int) -> Callable[[bytes], objec
 
 
 def most_sub_messages(max_size: int) -> int:
-    """Return the most sub-messages of a request."""
+    """Return the most sub-messages of a request or a reply."""
     return max(max_size // _BYTES_FOR_EACH, _LEAST_LIMIT)
 
 
@@ -40,9 +41,9 @@ def _check(cls: type, most: int, data: bytes) -> None:
 
 
 def too_many_sub_messages(most: int) -> ResourceExhausted:
-    """Return the error for a request with more than `most` sub-messages."""
+    """Return the error for a message with more than `most` sub-messages."""
     return ResourceExhausted(
-        f"the request has more than the limit of {most} sub-messages (one for each {_BYTES_FOR_EACH} bytes of "
+        f"the message has more than the limit of {most} sub-messages (one for each {_BYTES_FOR_EACH} bytes of "
         "max_message_size); split it, or send a stream",
         retryable=False,
     )

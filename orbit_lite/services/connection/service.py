@@ -59,7 +59,7 @@ from orbit_lite.model.ports import Invoker, PassingHandler
 from orbit_lite.rpc import Internal, ResourceExhausted, current_call
 from orbit_lite.rpc.context import _handle_request
 from orbit_lite.rpc.server.call import ServerCall
-from orbit_lite.rpc.wire.sub_messages import request_decoder
+from orbit_lite.rpc.wire.sub_messages import limited_decoder
 from orbit_lite.services.callers import Allow, AllowCall, as_rules, check_invocation
 from orbit_lite.services.connection.errors import write_error, write_handlers_error
 from orbit_lite.services.connection.retrying import StreamRetries
@@ -416,6 +416,6 @@ class _ServerStream:
 def _decode(data: bytes) -> MessageProto:
     """Decode a message of the stream, under the limit on sub-messages of a default server."""
     try:
-        return cast(MessageProto, request_decoder(MessageProto, 0)(bytes(data)))
+        return cast(MessageProto, limited_decoder(MessageProto, 0)(bytes(data)))
     except SerializationError as error:
         raise Internal(f"the request cannot be decoded: {error.message}") from error

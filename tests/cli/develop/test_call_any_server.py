@@ -6,6 +6,7 @@ import json
 import re
 from functools import partial
 from importlib.resources import files
+from types import SimpleNamespace
 
 import pytest
 from grpclib.const import Cardinality, Handler
@@ -132,6 +133,23 @@ async def test_only_the_servers_limit_on_size_counts(ask):
     told = await ask([Echo()], STREAM, "-d", request, config=ServerConfig(max_message_size=20 << 20))
     assert (told.status, len(told.out.strip())) == (0, len(request))
     assert "RESOURCE_EXHAUSTED" in (await ask([Echo()], STREAM, "-d", request)).err
+
+
+async def test_a_file_above_the_limit_of_a_message_is_refused_before_the_call(ask, tmp_path):
+    echo, file = Echo(), tmp_path / "requests"
+    file.write_bytes(b"{}".ljust(16 << 20))
+    assert (await ask([echo], STREAM, "-d", f"@{file}")).status == 0
+    file.write_bytes(b"{}".ljust((16 << 20) + 1))
+    told = await ask([echo], STREAM, "-d", f"@{file}")
+    assert (told.status, echo.calls) == (1, 1)
+    assert "is larger than the limit of 16,777,216 bytes" in told.err
+
+
+async def test_an_endless_pipe_is_refused(ask, monkeypatch):
+    endless = SimpleNamespace(read=lambda size: b" " * size)
+    monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=endless))
+    monkeypatch.setattr("orbit_lite.cli.develop.call._MOST_PIPED_BYTES", 1 << 20)
+    assert "'stdin' is larger than the limit of 1,048,576 bytes" in (await ask([Echo()], STREAM, "-d", "@-")).err
 
 
 async def test_descriptors_replace_reflection(ask, orbit):

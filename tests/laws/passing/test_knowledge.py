@@ -11,9 +11,9 @@ from grpclib.const import Handler
 
 from orbit_lite import BalancedChannel, ConnectionPool, Executed, errors, rpc
 from orbit_lite.raft import ProposalLost
-from orbit_lite.rpc.wire import sub_messages
 from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, nothing, notify, raising
 from tests.laws.passing.test_refusals import CLIENTS
+from tests.sub_messages import low_limit  # noqa: F401  # a fixture
 
 NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
 SAID_YES = {"orbit-executed": "yes"}
@@ -92,16 +92,16 @@ class Forester(Service):
         await self.serve(call)
 
 
-@pytest.mark.parametrize("size", [1001, 100_000], ids=["in one frame", "in many frames"])
+@pytest.mark.usefixtures("low_limit")
+@pytest.mark.parametrize("size", [25_001, 100_000], ids=["in one frame", "in many frames"])
 @pytest.mark.parametrize("balances", [False, True])
 @pytest.mark.parametrize("way", WAYS)
-async def test_a_request_with_too_many_sub_messages_says_no_and_is_sent_once(scene, monkeypatch, way, balances, size):
-    monkeypatch.setattr(sub_messages, "most_sub_messages", lambda _: 1000)
+async def test_a_request_with_too_many_sub_messages_says_no_and_is_sent_once(scene, way, balances, size):
     forester = Forester(nothing, way=way)
-    url = await scene.serve(forester)
+    url = await scene.serve(forester, config=rpc.ServerConfig(max_message_size=200_000))
     pool = await scene.enter_async_context(ConnectionPool(retry=rpc.RetryConfig(idempotent_methods={PAY})))
     channel = await scene.enter_async_context(BalancedChannel(url, pool=pool)) if balances else pool.channel(url)
-    with pytest.raises(rpc.ResourceExhausted, match="1000 sub-messages") as raised:
+    with pytest.raises(rpc.ResourceExhausted, match="25000 sub-messages") as raised:
         await channel.unary_unary(PAY, b"\n\0" * size, bytes)
     assert (raised.value.executed, raised.value.retryable) == (NO, False)
     assert (forester.attempts, forester.runs) == (1, 0)

@@ -102,6 +102,25 @@ async def test_a_call_is_shed_after_max_thread_wait_unless_it_is_critical(cell):
     assert "began wait-late" not in served.events
 
 
+@pytest.mark.parametrize("app", ["threaded:short_of_memory"])
+async def test_requests_that_wait_for_a_thread_stay_within_the_budget(cell):
+    served, name = cell.served, f"wait-{cell.caller}"
+    skip_grpclib(served.way)
+    if served.way == "workers" and cell.caller != "native":
+        pytest.skip("each worker has its own threads, and each of these calls may reach another worker")
+    first = asyncio.create_task(cell.call(UNARY, [Note(name)]))
+    await served.until(lambda: f"began {name}" in served.events)
+    calls = []
+    while not any(call.done() for call in calls):  # one by one, so that no unfinished requests fill the budget
+        assert len(calls) < 100
+        calls.append(asyncio.create_task(cell.call(UNARY, [Note("x" * 400_000)])))
+        await asyncio.wait(calls, timeout=0.1, return_when=asyncio.FIRST_COMPLETED)
+    (served.folder / name).touch()
+    statuses = [outcome.status for outcome in await asyncio.gather(first, *calls)]
+    assert set(statuses) == {"OK", "RESOURCE_EXHAUSTED"}
+    assert statuses.count("OK") <= 3
+
+
 def metric(served, name):
     with urlopen(f"http://127.0.0.1:{served.http_port}/metrics") as response:
         return sum(float(line.split()[-1]) for line in response if line.startswith(name.encode()))

@@ -1,4 +1,4 @@
-"""A server refuses a request whose sub-messages would exhaust its memory. Nothing else has that limit."""
+"""A server refuses a request whose sub-messages would exhaust its memory. Stored data has no such limit."""
 
 import asyncio
 import json
@@ -11,12 +11,11 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite.codec import decode
 from orbit_lite.codec.well_known import Struct
 from orbit_lite.rpc import AsgiServer, Channel, ResourceExhausted, Server, ServerConfig
-from orbit_lite.rpc.wire import sub_messages
 from orbit_proto.orbit.lite import RecordsCommit
 from tests.rpc.web.test_asgi import post
+from tests.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
 
 EMPTY = b"\x0a\x00"  # one of the `changes` of a RecordsCommit
-LIMIT = 1000
 MIB = 1 << 20
 
 
@@ -36,11 +35,6 @@ async def count(port, data, kind=Cardinality.UNARY_UNARY):
     async with Channel("127.0.0.1", port) as channel, channel.request(path, kind, bytes, bytes) as call:
         await call.send_message(data, end=True)
         return int(await call.recv_message())
-
-
-@pytest.fixture
-def low_limit(monkeypatch):
-    monkeypatch.setattr(sub_messages, "_LEAST_LIMIT", LIMIT)
 
 
 @pytest.mark.usefixtures("low_limit")

@@ -322,6 +322,38 @@ async def test_a_shed_call_is_not_executed_unless_its_handler_has_begun(blocker,
     assert blocker.steps == [b"block", "returned"]
 
 
+@pytest.mark.parametrize("size", [30_000, 300_000], ids=["in one frame", "in many frames"])
+@pytest.mark.parametrize(("other", "executed"), [(InThread(), Executed.NO), (PartlyInThread(), Executed.MAYBE)])
+async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(blocker, other, executed, size):
+    async with serving(service(blocker.handle), other, max_threads=1, max_waiting=3 * size) as (server, channel):
+        asking = await blocker.begin(channel)
+        waiting = []
+        for count in (1, 2):
+            waiting.append(asyncio.create_task(ask(channel, bytes(size))))
+            await until(lambda count=count: server._calls.threads.waiting == count)
+        with pytest.raises(ResourceExhausted, match="max_waiting") as refused:
+            await channel.unary_unary("/test.Service/Check", HealthCheckRequest(service="x" * size), bytes)
+        assert refused.value.executed is executed
+        waiting.pop().cancel()
+        await until(lambda: server._gate.load.size < 2 * size)
+        blocker.release.set()
+        await asyncio.gather(asking, *waiting)
+        assert (server._gate.load.size, server._calls.threads.waiting) == (0, 0)
+
+
+async def test_a_request_that_has_got_its_thread_counts_no_more():
+    releases = {b"first": threading.Event(), b"second": threading.Event()}
+    holding = service(lambda name: releases[name].wait(PATIENCE) and name)
+    async with serving(holding, max_threads=1) as (server, channel):
+        calls = asyncio.gather(*(ask(channel, name) for name in releases))
+        await until(lambda: server._calls.threads.waiting)
+        assert server._gate.load.size > 0
+        releases[b"first"].set()
+        await until(lambda: server._gate.load.size == 0)
+        releases[b"second"].set()
+        assert await calls == [[b"first"], [b"second"]]
+
+
 async def test_the_clean_up_of_a_shed_call_is_not_shed(blocker):
     @asynccontextmanager
     async def clean_up_in_thread(call):

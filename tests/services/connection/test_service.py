@@ -40,7 +40,6 @@ from orbit_lite.model import (
 )
 from orbit_lite.rpc import Cancelled, Channel, Metadata, Method, RpcError, ServerConfig, current_call, status_of
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
-from orbit_lite.rpc.wire import sub_messages
 from orbit_lite.services import OrbitConnectionService
 from orbit_lite.services.connection.service import OPEN_STREAM
 from orbit_lite.testing import strategies
@@ -50,6 +49,7 @@ from orbit_proto.orbit.shared import (
     MessageContentProto,
     MessageProto,
 )
+from tests.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
 
 NODE = NodeId("n1", "test")
 CALLER = NodeId("n2", "test")
@@ -601,10 +601,10 @@ def test_whatever_a_client_sends_every_question_is_answered_once(kinds: list[str
     assert sorted(answer.message_id for answer in answers) == asked
 
 
-async def test_a_route_with_too_many_nodes_is_refused_before_it_is_decoded(serve, monkeypatch):
-    monkeypatch.setattr(sub_messages, "_LEAST_LIMIT", 100)
+@pytest.mark.usefixtures("low_limit")
+async def test_a_route_with_too_many_nodes_is_refused_before_it_is_decoded(serve):
     server = await serve(OrbitConnectionService(NODE, handler(lambda _: None)))
-    message = MessageConverter.to_proto(Message(1, invocation(), target=RoutedUnicast((CALLER,) * 200)))
+    message = MessageConverter.to_proto(Message(1, invocation(), target=RoutedUnicast((CALLER,) * 2 * LIMIT)))
     async with Channel("127.0.0.1", server.port) as channel:
-        with pytest.raises(RpcError, match="100 sub-messages"):
+        with pytest.raises(RpcError, match=f"{LIMIT} sub-messages"):
             await anext(ConnectionServiceStub(channel).open_stream([message]))

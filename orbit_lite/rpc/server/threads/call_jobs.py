@@ -17,11 +17,17 @@ class Threads(Protocol):
 class CallJobs:
     """The jobs that one call has given to threads. Use it only on the call's event loop."""
 
-    __slots__ = ("_closers", "_has_had_job")
+    __slots__ = ("_closers", "_has_had_job", "withdraw_waiting")
 
     def __init__(self) -> None:
         self._has_had_job = False  # whether the call has asked for a thread after its guards
         self._closers: dict[object, Callable[[], Awaitable[None]]] = {}  # of the open generators, by their jobs
+        #: Set while the call's request counts against the memory budget, because a job waits for a thread.
+        self.withdraw_waiting: Callable[[], bool] | None = None
+
+    def withdraw_unbegun(self) -> bool:
+        """Withdraw the job for which the call waits, and return True, if that leaves the whole call unrun."""
+        return self.withdraw_waiting is not None and self.withdraw_waiting()
 
     @property
     def generators(self) -> tuple[object, ...]:

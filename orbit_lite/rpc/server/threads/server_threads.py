@@ -77,25 +77,51 @@ class ServerThreads:
     # ---------------------------------------------------------------- one job of a running call
 
     def submit(self, job: Job, call: ServerCall[Any, Any]) -> None:
-        """Run a job as soon as a thread is free, or shed it after `max_thread_wait`."""
+        """Run a job as soon as a thread is free, or shed it after `max_thread_wait` or for lack of memory."""
         job.call = call
         limit = self._config.max_thread_wait
         has_thread = self.pool(call.method.path).submit(job)
         if job.loop is not call.stream.loop:  # a thread runs a loop of its own
             return
-        is_in_guard = not call._may_have_run
         # A later job may finish the first job's work, or clean up.
-        if limit is not None and call._use_threads().claim_first(is_in_guard=is_in_guard) and not has_thread:
-            job.timer = job.loop.call_later(limit, self._shed, job, call, limit)
+        is_first = call._use_threads().claim_first(is_in_guard=not call._may_have_run)
+        if not has_thread:
+            if is_first and limit is not None:
+                job.timer = job.loop.call_later(limit, self._shed, job, call, limit)
+            self._count_request(job, call, is_first=is_first)
         if self._watch is None or self._watch.done() or self._watch.get_loop() is not job.loop:
             self._watch_loop()
+
+    def _count_request(self, job: Job, call: ServerCall[Any, Any], *, is_first: bool) -> None:
+        """Count a call's request against the memory budget until a thread takes the job. That may end a call."""
+        jobs = call._use_threads()
+        if call.is_over or jobs.withdraw_waiting is not None:
+            return
+
+        def withdraw() -> bool:
+            if not is_first or not self._has_done_nothing(call) or not self.pool(call.method.path).withdraw(job):
+                return False
+            job.fail(call._over())
+            return True
+
+        def free() -> None:
+            jobs.withdraw_waiting = None
+            call.stream.free(counted)
+
+        jobs.withdraw_waiting = withdraw
+        counted = call.stream.hold(call._request_size)
+        job.after_wait(free)
+
+    def _has_done_nothing(self, call: ServerCall[Any, Any]) -> bool:
+        """Return whether only guards and interceptors run before the call's first job."""
+        return not call._may_have_run or has_in_thread(self._routes[call.method.path].func)
 
     def _shed(self, job: Job, call: ServerCall[Any, Any], waited: float) -> None:
         path = call.method.path
         if call.is_over or is_critical(cast(HeaderBlock, call.stream.head).fields) or not self.pool(path).withdraw(job):
             return
         reply = shed_reply(waited)
-        if not call._may_have_run or has_in_thread(self._routes[path].func):
+        if self._has_done_nothing(call):
             told = [pair for pair in reply.metadata if pair[0] != CODE_METADATA]
             job.fail(call.context.refuse(LoadShed(reply.message, metadata=told)))
         else:  # an asynchronous handler has begun, so a retry could repeat its work

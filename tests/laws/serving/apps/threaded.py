@@ -81,5 +81,6 @@ def check_user(call):
 
 
 guarded = ServerApp([Threaded()], guard=check_user, config=ServerConfig(max_threads=1, max_thread_wait=0.05))
+short_of_memory = ServerApp([Threaded()], config=ServerConfig(max_threads=1, max_waiting=1_000_000))
 #: An ASGI server tells its application no time for a drain, so threads get `cancel_grace`.
 patient = ServerApp([Threaded()], config=ServerConfig(cancel_grace=60))
