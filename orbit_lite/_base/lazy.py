@@ -7,6 +7,7 @@ import sys
 
 from orbit_lite._base.exports import EXPORTS
 from orbit_lite._base.left_out import LEFT_OUT, is_left_out, refusal
+from orbit_lite._base.runtime.lazy_imports import keep_own_imports_eager
 
 
 def offer(path: str) -> None:
@@ -17,6 +18,7 @@ def offer(path: str) -> None:
 
     They are added to `__all__`. In the wheel of the network layer, it omits the names that need the full install.
     """
+    keep_own_imports_eager()
     namespace = vars(sys.modules[path])
     homes = {name: home for home, names in EXPORTS.get(path, {}).items() for name in names.split()}
     missing = {name for name, home in homes.items() if is_left_out(home)} if LEFT_OUT else set()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
+from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.model.json_values import as_builtin, parse_result, render_json
 from orbit_lite.actors.values.arguments import MAX_DEPTH
 from orbit_lite.actors.values.base import RESULT, Run, refused
@@ -19,6 +20,7 @@ from orbit_lite.errors import SerializationError
 from orbit_lite.model.json import parse_strictly, write_json
 
 _FLOAT: Final = {"float": True}
+_CONTAINERS: tuple[Any, ...] = (*DICTS, list, tuple)
 
 
 def write_step_result(value: object, form: Form | None, name: str) -> str:
@@ -46,12 +48,12 @@ def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
     value = as_builtin(value)
     if isinstance(value, float) and not math.isfinite(value):
         return noted(float.__repr__(value), _FLOAT, Run(RESULT))
-    if not isinstance(value, (dict, list, tuple)):
+    if not isinstance(value, _CONTAINERS):
         return value
     if not depth:
         raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
     copy: object
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         copy = {key: _floats_as_texts(item, name, depth - 1) for key, item in value.items()}
     else:
         copy = [_floats_as_texts(item, name, depth - 1) for item in value]

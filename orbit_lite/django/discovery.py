@@ -8,22 +8,22 @@ from hashlib import sha256
 from importlib import import_module
 
 from django.conf import settings
-from django.utils.module_loading import autodiscover_modules
 
 from orbit_lite._base.runtime.program import variables_of
+from orbit_lite.django.groups import import_tasks_modules
 from orbit_lite.django.interface import Task
 
 
 def declared_tasks() -> list[Task]:
     """Find and return the Django project's tasks.
 
-    This imports the module `tasks` of each installed application, and the project's URLconf. It then collects the tasks
+    This imports the project's URLconf, and the module `tasks` of each installed application. It then collects the tasks
     from all modules that are loaded.
     """
-    autodiscover_modules("tasks")
     urlconf = getattr(settings, "ROOT_URLCONF", None)
     if isinstance(urlconf, str):
         import_module(urlconf)
+    import_tasks_modules()
     return list({task.module_path: task for task in _loaded_tasks()}.values())
 
 

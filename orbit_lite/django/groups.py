@@ -3,14 +3,27 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import django
 from django.apps import apps
 from django.utils.module_loading import autodiscover_modules
 
-from orbit_lite._base.runtime.program import variables_of
+from orbit_lite._base.runtime.program import import_own_modules, imported_variables_of
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.node.jobs.group import Jobs
+
+
+def import_tasks_modules() -> dict[str, dict[str, Any]]:
+    """Import each Django application's `tasks` module, and return its variables by its name.
+
+    Its lazy imports are carried out, and so are those of the project's own modules.
+    """
+    autodiscover_modules("tasks")
+    names = [f"{application.name}.tasks" for application in apps.get_app_configs()]
+    modules = {name: imported_variables_of(sys.modules[name]) for name in names if name in sys.modules}
+    import_own_modules({name.partition(".")[0] for name in modules})
+    return modules
 
 
 def declared_groups() -> dict[str, Jobs]:
@@ -18,11 +31,9 @@ def declared_groups() -> dict[str, Jobs]:
 
     The keys have the form "module:variable", which the command-line option `--actors` also accepts.
     """
-    autodiscover_modules("tasks")
     groups = {}
-    for application in apps.get_app_configs():
-        module = f"{application.name}.tasks"
-        for name, value in variables_of(sys.modules.get(module)).items():
+    for module, variables in import_tasks_modules().items():
+        for name, value in variables.items():
             if issubclass(type(value), Jobs) and value._definitions:  # `isinstance` would evaluate lazy objects
                 groups[f"{module}:{name}"] = value
     return groups

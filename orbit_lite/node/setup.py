@@ -14,6 +14,7 @@ from contextlib import (
 from types import ModuleType
 from typing import Any, TypeAlias
 
+from orbit_lite._base.runtime.program import import_own_modules, imported_variables_of
 from orbit_lite._base.runtime.user_code import describe_failure, enter_user_function, import_user_module
 from orbit_lite.actors import ActorRegistry, actor_type_of
 from orbit_lite.actors.registry import ActorGroup, classes_in
@@ -33,7 +34,14 @@ def load_actors(module: str) -> list[type]:
 
     Raises ConfigurationError if the import fails, or if the module has no actors.
     """
-    values = list(vars(import_actors(module)).values())
+    imported = import_actors(module)
+    try:
+        values = imported_variables_of(imported).values()
+        import_own_modules([module.partition(".")[0]])  # they may add jobs to a group
+    except (Exception, SystemExit) as error:
+        raise ConfigurationError(
+            f"a lazy import of actor module {module!r} failed: {describe_failure(error)}"
+        ) from error
     classes = classes_in(value for value in values if issubclass(type(value), ActorGroup) or actor_type_of(value))
     if not classes:
         raise ConfigurationError(

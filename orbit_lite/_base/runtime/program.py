@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 import sys
 import sysconfig
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import cache
 from hashlib import file_digest, sha256
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
+
+from orbit_lite._base.runtime.lazy_imports import import_waiting, resolved
 
 _LIBRARY_FOLDERS = (sysconfig.get_path("stdlib") + os.sep, str(Path(__file__).parents[2]) + os.sep)
 #: Which of their modules are loaded depends on what the process has done so far.
@@ -39,6 +42,31 @@ def variables_of(module: object) -> dict[str, Any]:
     except AttributeError:
         return {}
     return variables
+
+
+def imported_variables_of(module: object) -> dict[str, Any]:
+    """Return the global variables of a module, after carrying out its lazy imports. Raises what those raise."""
+    return {name: resolved(value) for name, value in variables_of(module).copy().items()}
+
+
+def import_own_modules(packages: Container[str]) -> None:
+    """Import the application's modules that wait for their first use. Raises what their imports raise.
+
+    Args:
+        packages: the top-level packages that belong to the application even if they are installed.
+    """
+
+    def is_own(package: str) -> bool:
+        if package in packages:
+            return True
+        if package in sys.stdlib_module_names or package == "__main__":
+            return False
+        if package in sys.modules:
+            return is_own_file(variables_of(sys.modules[package]).get("__file__") or "")
+        spec = find_spec(package)
+        return spec is not None and is_own_file(spec.origin or "")
+
+    import_waiting(is_own)
 
 
 def loaded_modules() -> Iterator[LoadedModule]:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from json.encoder import encode_basestring
 from typing import Any
 
+from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.model.limits import DEEPEST_VALUE, MOST_INTEGER_BITS
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model.json import kind_of, parse_strictly, write_json
@@ -67,7 +68,7 @@ def simple_texts(values: Sequence[object]) -> list[str] | None:
 
 
 def json_copy(value: object, name: str, depth: int = DEEPEST_VALUE) -> Json:
-    """Check that a value is JSON, and return a deep copy of it. Tuples become lists.
+    """Check that a value is JSON, and return a deep copy of it. Tuples become lists, and frozendicts dicts.
 
     With the copy, a call within one node delivers the same value as a call that is serialized for another node.
 
@@ -93,7 +94,7 @@ def json_copy(value: object, name: str, depth: int = DEEPEST_VALUE) -> Json:
         raise SerializationError(f"{name}: nested more than {DEEPEST_VALUE} levels deep, or within itself")
     if isinstance(value, (list, tuple)):  # PyPy builds a union in Python code
         return [item if type(item) is str and item.isascii() else json_copy(item, name, depth - 1) for item in value]
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         copy: dict[str, Json] = {}
         for key, item in value.items():
             if type(key) is type(item) is str and key.isascii() and item.isascii():

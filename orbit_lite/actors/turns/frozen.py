@@ -9,6 +9,7 @@ from copy import deepcopy
 from functools import cache
 from typing import Any, NoReturn
 
+from orbit_lite._base.new_types import FROZEN_DICTS
 from orbit_lite.actors.call import current_call
 from orbit_lite.actors.values.purity import CHANGING
 from orbit_lite.errors import CommitRefused
@@ -37,6 +38,8 @@ def freeze(value: Any) -> Any:
     cls: Any = type(value)
     if isinstance(value, tuple):
         return tuple.__new__(cls, map(freeze, value))
+    if cls in FROZEN_DICTS:
+        return cls({key: freeze(item) for key, item in value.items()})
     if isinstance(value, _CONTAINERS):
         return _freeze_container(value)
     if _has_fields(cls):
@@ -52,6 +55,8 @@ def thaw(value: Any) -> Any:
         return deepcopy(value)
     if isinstance(value, tuple):
         return tuple.__new__(cls, map(thaw, value))
+    if cls in FROZEN_DICTS:
+        return cls({key: thaw(item) for key, item in value.items()})
     if isinstance(value, list | deque | dict):
         for key, item in list(value.items() if isinstance(value, dict) else enumerate(value)):
             if (thawed := thaw(item)) is not item:

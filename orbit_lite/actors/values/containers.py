@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from itertools import cycle
 from typing import Any
 
+from orbit_lite._base.new_types import DICTS, FROZEN_DICTS
 from orbit_lite.actors.model.json_values import as_builtin
 from orbit_lite.actors.values.base import RESULT, STATE, Converter, Run, misfit, placed
 from orbit_lite.actors.values.defaults import is_self_contained
@@ -32,7 +33,7 @@ ARRAYS: dict[object, type] = {
     abc.MutableSet: set,
 }
 MAPS: dict[object, type] = {
-    **{cls: cls for cls in (dict, OrderedDict, defaultdict, Counter)},
+    **{cls: cls for cls in (dict, *FROZEN_DICTS, OrderedDict, defaultdict, Counter)},
     abc.Mapping: dict,
     abc.MutableMapping: dict,
 }
@@ -40,6 +41,7 @@ MAPS: dict[object, type] = {
 _ARRAY_CLASSES = {cls.__name__: cls for cls in ARRAYS.values()}
 _MAP_CLASSES = {cls.__name__: cls for cls in MAPS.values()}
 _TEXT = frozenset({str})
+_JSON_CONTAINERS: tuple[type, ...] = (*DICTS, list, tuple)
 
 
 # ---------------------------------------------------------------- lists, tuples, sets
@@ -118,10 +120,11 @@ def of_map(annotation: Any, usual: type, keys: Converter, values: Converter, *, 
     Args:
         usual: The class that reading creates.
         like: The field's default value. If a saved map does not record its class or its `default_factory`, they are
-            taken from this value.
+            taken from this value. A frozendict always records its class, since earlier releases have saved
+            plain dicts without a record beside such a default.
     """
     factories = _Factories(values, like.default_factory if type(like) is defaultdict else None)
-    unnoted = type(like) if usual is dict and type(like) in MAPS else usual
+    unnoted = type(like) if usual is dict and type(like) in MAPS.keys() - FROZEN_DICTS else usual
     is_plain = unnoted is dict or usual in (OrderedDict, Counter)
     text_keys = keys.as_is & _TEXT if keys.is_text or keys is ANY else frozenset()
     as_is, dump_value, load_value = values.as_is, values.dump, values.load
@@ -326,9 +329,9 @@ def _is_json(value: Any, levels: int) -> bool:
 def _dump_any(value: Any, run: Run) -> Any:
     if run.use is STATE and not run.depth and _is_json(value, 8):
         return value  # it becomes text at once, and so needs no copy
-    if isinstance(value, dict | list | tuple):
+    if isinstance(value, _JSON_CONTAINERS):
         run.descend()
-        written = (_ANY_MAP if isinstance(value, dict) else _ANY_ARRAY).dump(value, run)
+        written = (_ANY_MAP if isinstance(value, DICTS) else _ANY_ARRAY).dump(value, run)
         run.depth -= 1
         return written
     value = as_builtin(value)

@@ -24,6 +24,7 @@ from types import CodeType, FunctionType, NoneType
 from typing import Any, get_origin
 
 from orbit_lite._base.annotations import annotations_of
+from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.values.fields import (
     Field,
     config_of,
@@ -35,7 +36,7 @@ from orbit_lite.actors.values.fields import (
 )
 
 LITERALS = (NoneType, bool, int, float, str, bytes, decimal.Decimal, timedelta)
-_CONTAINERS = (list, tuple, set, frozenset, dict, collections.deque, collections.Counter, collections.OrderedDict)
+_CONTAINERS = (list, tuple, set, frozenset, *DICTS, collections.deque, collections.Counter, collections.OrderedDict)
 _PLAIN = (*LITERALS, *_CONTAINERS, collections.defaultdict)
 COMPUTING = (*_PLAIN, abs, isinstance, len, max, min, range, round, sorted, sum, collections, decimal, math)
 #: The functions of dataclasses, attrs and pydantic that take a default.
@@ -155,7 +156,7 @@ def is_self_contained(factory: Any) -> bool:
             continue
         seen.add(id(thing))
         if type(thing) in _CONTAINERS:
-            waiting += thing.items() if isinstance(thing, dict) else thing
+            waiting += thing.items() if isinstance(thing, DICTS) else thing
         elif type(thing) is partial:
             waiting += thing.func, thing.args, thing.keywords
         elif type(thing) is FunctionType:

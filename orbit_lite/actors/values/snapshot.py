@@ -15,12 +15,13 @@ from itertools import chain
 from operator import attrgetter, is_
 from typing import Any
 
+from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.values.fields import fields_of, is_message, is_model, is_record
 from orbit_lite.actors.values.scalars import SCALARS
 from orbit_lite.actors.values.texts import TEXTS
 
 IMMUTABLE = (*SCALARS, *TEXTS, Enum)
-_MAPS = (dict, OrderedDict, Counter, defaultdict)
+_MAPS = (*DICTS, OrderedDict, Counter, defaultdict)
 _ARRAYS = (list, tuple, set, frozenset, deque)
 _OF_MODELS = ("__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
 

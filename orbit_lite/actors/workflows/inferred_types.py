@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, TypedDict, Union, cast
 
+from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.model.limits import DEEPEST_VALUE
 from orbit_lite.errors import SerializationError
 
@@ -17,7 +18,7 @@ def annotation_of(values: Iterable[Any], depth: int = 0) -> Any:
         raise SerializationError("a value is nested too deeply, or contains itself")
     groups: dict[Any, list[Any]] = {}
     for value in {id(value): value for value in values}.values():
-        groups.setdefault(dict if isinstance(value, dict) else type(value), []).append(value)
+        groups.setdefault(dict if isinstance(value, DICTS) else type(value), []).append(value)
     members = tuple([_of_class(cls, group, depth + 1) for cls, group in groups.items()])
     return cast(Any, Union)[members] if members else Any
 
@@ -25,7 +26,7 @@ def annotation_of(values: Iterable[Any], depth: int = 0) -> Any:
 def _of_class(cls: Any, group: list[Any], depth: int) -> Any:
     if cls is dict:
         keys, items = [key for one in group for key in one], [item for one in group for item in one.values()]
-        if all(type(key) is str for key in keys) and 0 < sum(isinstance(item, dict) for item in items) < len(items):
+        if all(type(key) is str for key in keys) and 0 < sum(isinstance(item, DICTS) for item in items) < len(items):
             # No union can have both a class and a dict.
             return _record(
                 tuple(

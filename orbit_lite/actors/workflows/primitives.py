@@ -31,6 +31,7 @@ from orbit_lite.actors.turns.writers import Turns
 from orbit_lite.actors.values.changes.stamps import INPUT
 from orbit_lite.actors.values.forms import Form, UnresolvedResult, form_of, result_form
 from orbit_lite.actors.workflows.declaring import is_workflow
+from orbit_lite.actors.workflows.describing import describe, held_by
 from orbit_lite.actors.workflows.guards import current_run_id, current_workflow
 from orbit_lite.actors.workflows.handle import Target, WorkflowRun
 from orbit_lite.actors.workflows.inferred_types import annotation_of
@@ -43,13 +44,11 @@ from orbit_lite.actors.workflows.keywords import (
     without_partial,
 )
 from orbit_lite.actors.workflows.launching import Launch, launch_of
-from orbit_lite.actors.workflows.replay.identity.arguments import actor_of, digest_of, may_have_objects, plain_text
+from orbit_lite.actors.workflows.replay.identity.arguments import actor_of
 from orbit_lite.actors.workflows.replay.identity.copies import deep_copy
-from orbit_lite.actors.workflows.replay.identity.data import data_digests, function_digest
-from orbit_lite.actors.workflows.replay.identity.earlier import values_digest
 from orbit_lite.actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite.actors.workflows.replay.making import RequestMaker
-from orbit_lite.actors.workflows.replay.replay import Replay, StartOver, current_replay, running_replay
+from orbit_lite.actors.workflows.replay.replay import StartOver, current_replay, running_replay
 from orbit_lite.actors.workflows.replay.requests import Child, Place, Request, Step
 from orbit_lite.actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite.actors.workflows.targets import target_of
@@ -271,7 +270,7 @@ def step(
     request.form = form
     request.work = work
     request.function = function
-    _describe(request, args, keywords, instance, replay, start=start)
+    describe(request, args, keywords, instance, replay, start=start)
     requested = _Requested(replay.maker, request, "step")
     return requested if start is None else _handle_of(start, requested)
 
@@ -358,7 +357,7 @@ def _bind(
         function = getattr(owner, function.__name__)
     if not keywords and SCALARS.issuperset(map(type, args)):
         return partial(function, *args), callee
-    opaque = _held_by(instance) if place is Place.OUTSIDE else {}
+    opaque = held_by(instance) if place is Place.OUTSIDE else {}
     arguments = deep_copy((tuple(args), keywords), opaque)  # the code may change them before the step runs
     return partial(_call_with_copies, function, arguments, opaque), callee
 
@@ -366,57 +365,6 @@ def _bind(
 def _call_with_copies(function: Any, arguments: Any, opaque: dict[int, object]) -> Any:
     args, keywords = deep_copy(arguments, opaque)
     return function(*args, **keywords)
-
-
-def _describe(
-    request: Request,
-    args: Sequence[Any],
-    keywords: dict[str, Any],
-    instance: object,
-    replay: Replay,
-    *,
-    start: Launch | None,
-) -> None:
-    """Fill in the digests of a step's arguments and data, by which a replay finds the step's saved row.
-
-    Args:
-        instance: the actor that runs the workflow.
-        start: the run that the step launches, if any.
-    """
-    history = replay.history
-    function = request.function
-    plain = plain_text(args, keywords)
-    request.digest = digest_of(plain)
-    request.program = history.program
-    callee = actor_of(function.__self__) if type(function) is MethodType else None
-    if callee is not None:
-        request.target = digest_of(str(callee.key.value))  # without its type, which an operator may rename
-    if start is not None and request.name not in history.untyped_names:
-        request.launches = start.target.reference.addressable_type
-
-    has_objects = may_have_objects(plain)
-    digest = None if has_objects else function_digest(function, instance)
-    if digest is not None:
-        request.data = digest
-        return
-    opaque = _held_by(instance)
-    unopened: list[object] = []
-    arguments = [*args, keywords] if has_objects else ()
-    request.data, request.given_data = data_digests(function, arguments, opaque, unopened, history.saved_data)
-    if unopened:
-        replay.twins.note(request.name, (request.digest, request.target, request.data), unopened)
-    if has_objects and request.name in history.earlier_names:
-        request.values = values_digest(args, keywords, opaque)
-
-
-def _held_by(instance: object) -> dict[int, object]:
-    """Return the objects that must not be treated as a step's data: the actor instance and its attributes' values.
-
-    The result is a dict by `id()`. A step's data are copied for each attempt, and compared in a replay. Without this
-    exception, that would also happen to an attribute that is a dataclass, such as an API client or a test's fake.
-    """
-    attributes = list(getattr(instance, "__dict__", {}).values())
-    return {id(value): value for value in (instance, *attributes)}
 
 
 # ---------------------------------------------------------------- a step that launches a run
@@ -436,7 +384,7 @@ async def launch(
     request = replay.maker.make(StepKind.STEP, f"launch {start.target.method.name}"[:LONGEST_NAME])
     request.work = work
     request.function = function
-    _describe(request, [start.run_id, *args], preset | named, context.recorder.host.instance, replay, start=start)
+    describe(request, [start.run_id, *args], preset | named, context.recorder.host.instance, replay, start=start)
     return WorkflowRun(start.target, await replay.maker.submit(request))
 
 
@@ -485,7 +433,7 @@ async def launch_job(context: Any, start: Launch, args: Sequence[Any], keywords:
     request = replay.maker.make(StepKind.STEP, f"launch {target.reference.addressable_type}"[:LONGEST_NAME])
     request.work = _step_for(start, context)
     request.function = _ANY_JOB
-    _describe(request, args, keywords, context.recorder.host.instance, replay, start=None)
+    describe(request, args, keywords, context.recorder.host.instance, replay, start=None)
     saved_id = await replay.maker.submit(request)
     return WorkflowRun(target.for_run(saved_id), saved_id)
 
@@ -498,7 +446,7 @@ def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[
     request.form = target.method.result
     request.work = Child(target, arguments)
     request.function = _ANY_JOB
-    _describe(request, args, keywords, context.recorder.host.instance, replay, start=None)
+    describe(request, args, keywords, context.recorder.host.instance, replay, start=None)
     return _Requested(replay.maker, request, "step")
 
 

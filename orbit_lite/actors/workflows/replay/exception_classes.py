@@ -13,6 +13,7 @@ from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from typing import Any, NamedTuple
 
+from orbit_lite._base.runtime.lazy_imports import resolved
 from orbit_lite._base.runtime.program import variables_of
 from orbit_lite.actors.raised import CLASSES, subclasses_of
 from orbit_lite.actors.saved_names import saved_name
@@ -102,7 +103,7 @@ def _is_namesake(cls: type, name: str, bases: list[list[str]]) -> bool:
 def _look_up(module: str, qualified_name: str) -> type | None:
     """Return the exception class that a loaded module has under a name."""
     outer, *inner = qualified_name.split(".")
-    found = variables_of(sys.modules.get(module)).get(outer)
+    found = resolved(variables_of(sys.modules.get(module)).get(outer))
     for name in inner:
         found = getattr(found, name, None)
     return found if isinstance(found, type) and issubclass(found, Exception) else None

@@ -148,6 +148,7 @@ class History:
         self.earlier_names: set[str] = set()
         #: The digests of the data that the rows have saved.
         self.saved_data = {digest for row in rows for digest in (row.data, row.given_data) if digest}
+        self._saved_digests = {(row.name, row.digest, data) for row in rows for data in (row.data, row.given_data)}
         #: The names of the steps with a row that lacks `launches`. These steps are matched without that field.
         self.untyped_names = {row.name for row in rows if row.kind is _STEP and not row.launches}
         #: The reopened steps whose keys were read, and that the code asks for with other arguments.
@@ -316,6 +317,10 @@ class History:
             self.unasked.pop(id, None)
 
     # ------------------------------------------------------------ matching
+
+    def has_saved(self, name: str, plain: str, data: tuple[str, str]) -> bool:
+        """Return whether a row of this name has this digest of plain arguments, and one of these digests of data."""
+        return any((name, plain, digest) in self._saved_digests for digest in data if digest)
 
     def match(self, requests: list[Request]) -> Matches:
         """Find the saved row of each request that the code has made since it last received an outcome.

@@ -13,6 +13,7 @@ from hashlib import sha256
 from typing import Any
 from uuid import UUID
 
+from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.proxy import Proxy, reference_of
 from orbit_lite.actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite.model import AddressableReference
@@ -28,13 +29,17 @@ def digest_of(text: str) -> str:
     return sha256(text.encode(errors="backslashreplace")).digest()[:6].hex()  # PyPy's `hexdigest` is slow
 
 
-def plain_text(args: Sequence[object], named: Mapping[str, object]) -> str:
+def plain_text(args: Sequence[object], named: Mapping[str, object], *, with_new_types: bool = True) -> str:
     """Return a text for a step's arguments that is the same in every process.
 
     Only scalars and collections are spelled out; see `plain_part`. Any other object appears as "Ellipsis".
+
+    Args:
+        with_new_types: False gives the text of releases up to 0.15.0, for which a frozendict was such an object.
     """
-    positional = [*args] if SCALARS.issuperset(map(type, args)) else plain_part(args, MAX_DEPTH)
-    keywords = plain_part(named, MAX_DEPTH) if named else []
+    dicts = DICTS if with_new_types else (dict,)
+    positional = [*args] if SCALARS.issuperset(map(type, args)) else plain_part(args, MAX_DEPTH, dicts)
+    keywords = plain_part(named, MAX_DEPTH, dicts) if named else []
     return repr([positional, keywords])
 
 
@@ -51,7 +56,7 @@ def may_have_objects(plain: str) -> bool:
     return "Ellipsis" in plain
 
 
-def plain_part(value: Any, depth: int) -> object:
+def plain_part(value: Any, depth: int, dicts: tuple[type, ...] = (dict,)) -> object:
     """Reduce a step's argument to scalars and lists, for a digest that is the same in every process.
 
     Enums become their values, and dicts and sets become sorted lists of texts. `...` replaces any other kind of object,
@@ -63,12 +68,12 @@ def plain_part(value: Any, depth: int) -> object:
     if cls in SCALARS:
         return value
     if depth and issubclass(cls, (list, tuple)):
-        return [item if type(item) in SCALARS else plain_part(item, depth - 1) for item in value]
+        return [item if type(item) in SCALARS else plain_part(item, depth - 1, dicts) for item in value]
     if issubclass(cls, TEXT_TYPES):
         return str(value)
-    if depth and issubclass(cls, (dict, set, frozenset)):
-        items = value.items() if issubclass(cls, dict) else value
-        return sorted(repr(plain_part(item, depth - 1)) for item in items)
+    if depth and issubclass(cls, (*dicts, set, frozenset)):
+        items = value.items() if issubclass(cls, dicts) else value
+        return sorted(repr(plain_part(item, depth - 1, dicts)) for item in items)
     return ...
 
 

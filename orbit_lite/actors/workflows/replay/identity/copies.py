@@ -11,13 +11,14 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
 from typing import Any
 
+from orbit_lite._base.new_types import FROZEN_DICTS
 from orbit_lite.actors.workflows.replay.identity.data import leaf_text
 from orbit_lite.actors.workflows.replay.identity.objects import SCALARS, Layout, layout_of
 
 _DICTS = frozenset({dict, OrderedDict, defaultdict, Counter})
 _LISTS = frozenset({list, deque})
 _COLLECTIONS = _DICTS | _LISTS | {set, bytearray}
-#: The most levels of tuples directly inside tuples that are copied. Only tuples are copied by recursion.
+#: The most levels of tuples and frozendicts directly inside each other that are copied. Only these need recursion.
 _MAX_TUPLES = 100
 
 
@@ -52,6 +53,8 @@ class _Copier:
             self._collections.append(duplicate)
         elif _is_tuple(cls) and depth < _MAX_TUPLES:
             duplicate = tuple.__new__(cls, [self.copy(item, depth + 1) for item in value])
+        elif cls in FROZEN_DICTS and depth < _MAX_TUPLES:
+            duplicate = cls({key: self.copy(item, depth + 1) for key, item in value.items()})
         else:
             duplicate = self._copy_object(value)
         self._copies[id(value)] = duplicate
@@ -111,6 +114,6 @@ def _is_tuple(cls: type) -> bool:
 
 def _is_opaque(value: object) -> bool:
     cls = type(value)
-    if cls in _COLLECTIONS or cls is frozenset or _is_tuple(cls):
+    if cls in _COLLECTIONS or cls is frozenset or cls in FROZEN_DICTS or _is_tuple(cls):
         return False
     return leaf_text(value) is None and layout_of(value) is None

@@ -3,7 +3,7 @@
 The digest is the same in every process, and on every Python. It covers
 
 - the fields of records that differ from a constant default, so that a class may gain a field;
-- ranges, paths, the names of classes, and the actors of proxies;
+- ranges, paths, template strings, sentinels, the names of classes, and the actors of proxies;
 - a function's name, the arguments of a `partial`, a method's object, and a nested function's variables and defaults;
 - the plain values and collections inside all these.
 
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import inspect
 from collections import deque
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from dataclasses import MISSING
 from enum import Enum
@@ -27,6 +27,7 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
+from orbit_lite._base.new_types import DICTS, FROZEN_DICTS, SENTINELS, TEMPLATES
 from orbit_lite.actors.workflows.replay.identity.arguments import TEXT_TYPES, actor_of, digest_of
 from orbit_lite.actors.workflows.replay.identity.objects import Layout, layout_of
 
@@ -54,6 +55,8 @@ def data_digests(
     opaque: Container[int],
     unopened: list[object] | None = None,
     saved: Container[str] = (),
+    *,
+    with_new_types: bool = True,
 ) -> tuple[str, str]:
     """Compute the digests of the data in a step's function and arguments.
 
@@ -64,27 +67,28 @@ def data_digests(
         unopened: a list to which the other objects that the digest cannot look into are appended.
         saved: the digests in the run's rows. Releases up to 0.9.0 also covered the empty values that reading a message
             stores in it. If a row has such a digest of these data, that digest is returned.
+        with_new_types: False ignores frozendicts, template strings and sentinels, as releases up to 0.15.0 did.
 
     Returns:
         The digest of all data, for `StepRow.data`; and the digest without fields that have a default factory, for
         `StepRow.given_data`. The second is "" if there are no such fields.
     """
     values = [function, *arguments]
-    walk = _Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=True)
+    new_walk = partial(_Walk, opaque, _MAX_VALUES, opens_sets=True, with_new_types=with_new_types)
+    walk = new_walk(with_generated=True)
     digest = digest_of(walk.text_of(values))
     if unopened is not None:
         unopened += [value for value in walk.unopened if id(value) not in opaque]
-    digests = digest, _digest(values, opaque, with_generated=False) if walk.has_met_generated else ""
+    digests = digest, _digest(values, new_walk, with_generated=False) if walk.has_met_generated else ""
     if not walk.has_met_empty or any(digest in saved for digest in digests):
         return digests
-    earlier = partial(_digest, values, opaque, with_empty=True)
+    earlier = partial(_digest, values, new_walk, with_empty=True)
     old_digests = earlier(with_generated=True), earlier(with_generated=False) if walk.has_met_generated else ""
     return old_digests if any(digest in saved for digest in old_digests) else digests
 
 
-def _digest(values: list[object], opaque: Container[int], *, with_generated: bool, with_empty: bool = False) -> str:
-    walk = _Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=with_generated, with_empty=with_empty)
-    return digest_of(walk.text_of(values))
+def _digest(values: list[object], new_walk: Callable[..., _Walk], **options: bool) -> str:
+    return digest_of(new_walk(**options).text_of(values))
 
 
 def function_digest(function: Any, actor: object) -> str | None:
@@ -115,6 +119,7 @@ class _Walk:
         *,
         opens_sets: bool,
         with_generated: bool,
+        with_new_types: bool,
         with_empty: bool = False,
     ) -> None:
         self.has_met_generated = False
@@ -122,6 +127,7 @@ class _Walk:
         self._with_empty = with_empty
         self.unopened: list[object] = []
         self._with_generated = with_generated
+        self._with_new_types = with_new_types
         self._opaque = opaque
         self._max_values = max_values
         self._opens_sets = opens_sets
@@ -166,6 +172,8 @@ class _Walk:
         for unordered in _UNORDERED:
             if issubclass(cls, unordered):
                 return self._open_unordered(value, unordered)
+        if self._with_new_types and (opened := self._open_new_type(value)) is not None:
+            return opened
         if cls is slice:
             return "slice", _unnamed([value.start, value.stop, value.step])
         if callable(value):
@@ -173,16 +181,30 @@ class _Walk:
         actor = actor_of(value)
         return None if actor is None else (f"actor {actor.key.value}", [])
 
+    def _open_new_type(self, value: Any) -> _Opened | None:
+        cls = type(value)
+        if issubclass(cls, FROZEN_DICTS):
+            return self._open_unordered(value, *FROZEN_DICTS)
+        if cls in TEMPLATES:
+            return "template", _unnamed([value.strings, value.values])
+        return (f"sentinel {value.__name__}", []) if cls in SENTINELS else None
+
     def _open_unordered(self, value: Any, base: Any) -> _Opened:
         size = base.__len__(value)
         text = f"{{{size}}}"
         if size > _MAX_ITEMS or not self._opens_sets:
             return text, []
-        if base is dict:
-            entries = list(dict.items(value))
+        if base in DICTS:
+            entries = list(base.items(value))
         else:
             entries = [(member,) for member in list(base.__iter__(value))]
-        sorter = _Walk(self._opaque, _MAX_SORT_VALUES, opens_sets=False, with_generated=self._with_generated)
+        sorter = _Walk(
+            self._opaque,
+            _MAX_SORT_VALUES,
+            opens_sets=False,
+            with_generated=self._with_generated,
+            with_new_types=self._with_new_types,
+        )
         entries.sort(key=lambda entry: sorter.text_of([entry[0]]))
         return text, _unnamed(part for entry in entries for part in entry)
 
@@ -245,7 +267,7 @@ def _open_record(record: object, layout: Layout, ignored: Container[str]) -> _Op
 def _equals_default(value: Any, default: Any) -> bool:
     if type(value) is not type(default):
         return False
-    if type(value) in _SEQUENCES or type(value) in _UNORDERED:
+    if type(value) in _SEQUENCES or type(value) in _UNORDERED or type(value) in FROZEN_DICTS:
         return not value and not default
     text = leaf_text(value)
     return text is not None and text == leaf_text(default)

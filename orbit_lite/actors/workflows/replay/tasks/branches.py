@@ -18,6 +18,7 @@ from types import CoroutineType
 from typing import Any, Final
 from uuid import UUID
 
+from orbit_lite._base.new_types import DICTS
 from orbit_lite._base.runtime.internals import gathered_by
 from orbit_lite.actors.workflows.replay.identity.objects import layout_of
 
@@ -81,7 +82,7 @@ def _summary(value: Any, depth: int) -> object:
             depth += 1
         names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         parts = (code.co_name, *map(value.cr_frame.f_locals.get, names))
-    elif issubclass(cls, dict):
+    elif issubclass(cls, DICTS):
         parts = value.values()
     elif issubclass(cls, list | tuple):
         parts = value

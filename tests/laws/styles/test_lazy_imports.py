@@ -1,0 +1,166 @@
+"""Lazy imports change nothing: not what a node or Django finds, and not how the library and generated code work."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from orbit_lite.cli.main import main
+from orbit_lite.node.setup import load_actors
+from tests import needs
+from tests.laws.styles.styles import restyled
+
+pytestmark = pytest.mark.skipif(sys.version_info < (3, 15), reason="this Python has no lazy imports")
+
+STOCK = """
+from orbit_lite import actor
+
+@actor("Stock")
+class Stock: ...
+"""
+GROUP = "from orbit_lite import Jobs\njobs = Jobs('shop')"
+MAIL = """
+from styled_group import jobs
+
+@jobs.job
+async def mail() -> None: ...
+"""
+
+
+def run(folder, *arguments, mode="all"):
+    variables = os.environ | {"PYTHON_LAZY_IMPORTS": mode}
+    done = subprocess.run([sys.executable, *arguments], cwd=folder, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+def test_a_node_finds_actors_and_the_jobs_of_a_group_behind_lazy_imports(load):
+    shop = "from styled_stock import Stock\nfrom styled_group import jobs\nimport styled_all"
+    load(
+        "lazy",
+        styled_shop=shop,
+        styled_stock=STOCK,
+        styled_group=GROUP,
+        styled_all="import styled_mail",
+        styled_mail=MAIL,
+    )
+    names = [cls.__name__ for cls in load_actors("styled_shop")]
+    assert "Stock" in names
+    assert any("mail" in name for name in names)
+
+
+def test_a_package_that_is_not_installed_is_skipped_and_other_libraries_stay_unloaded(load):
+    shop = "from no_such.package import Thing\nimport no_such_module\nfrom styled_stock import Stock"
+    load("lazy", styled_shop=shop, styled_stock=f"import this\n{STOCK}")
+    assert [cls.__name__ for cls in load_actors("styled_shop")] == ["Stock"]
+    assert "this" not in sys.modules
+
+
+@pytest.mark.parametrize("failure", ["1 / 0", "__import__('a_missing_dependency')"])
+def test_a_lazy_import_that_fails_stops_the_start(failure, tmp_path):
+    (tmp_path / "shop.py").write_text(f"lazy from broken import Order\n{STOCK}", encoding="utf-8")
+    (tmp_path / "broken.py").write_text(failure, encoding="utf-8")
+    done = subprocess.run(
+        [sys.executable, "-m", "orbit_lite", "serve", "--dev-mode", "--actors", "shop", "--grpc-port", "0"],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert done.returncode != 0
+    assert "broken.py, line 1" in " ".join(done.stderr.split())
+
+
+DJANGO = """
+import django
+from django.conf import settings
+
+settings.configure(INSTALLED_APPS=["app"], ROOT_URLCONF="app.urls")
+django.setup()
+from orbit_lite.django.discovery import declared_tasks
+from orbit_lite.django.groups import declared_groups
+
+print(*sorted(task.module_path for task in declared_tasks()), *declared_groups())
+"""
+TASK = """
+from typing import TYPE_CHECKING
+from django.tasks import task
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+@task
+def send(to: Sequence[str]) -> None: ...
+"""
+
+
+@pytest.mark.slow
+@needs.django_tasks
+@pytest.mark.parametrize(("style", "mode"), [("lazy", "normal"), ("unquoted", "all")])
+def test_django_finds_tasks_and_jobs_behind_lazy_imports(style, mode, tmp_path):
+    (tmp_path / "app").mkdir()
+    modules = {
+        "__init__": "",
+        "tasks": "from .mail import send\nfrom .group import jobs",
+        "group": f"{GROUP}\n@jobs.job\ndef one() -> None: ...",
+        "urls": "from . import views",
+        "views": "from .letters import send",
+        "mail": TASK,
+        "letters": TASK,
+    }
+    for name, source in modules.items():
+        (tmp_path / "app" / f"{name}.py").write_text(restyled(source, style), encoding="utf-8")
+    assert run(tmp_path, "-c", DJANGO, mode=mode) == "app.letters.send app.mail.send app.tasks:jobs"
+
+
+ECHO = """
+from concurrent.futures import ThreadPoolExecutor
+import grpc
+
+echo = {"Say": grpc.unary_unary_rpc_method_handler(lambda request, context: request)}
+server = grpc.server(ThreadPoolExecutor(1), handlers=[grpc.method_handlers_generic_handler("demo.Echo", echo)])
+port = server.add_insecure_port("127.0.0.1:0")
+server.start()
+with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+    print(channel.unary_unary("/demo.Echo/Say")(b"hello").decode())
+server.stop(None)
+"""
+
+
+def test_the_drop_in_makes_a_call_where_all_imports_are_lazy(tmp_path):
+    (tmp_path / "echo.py").write_text(ECHO, encoding="utf-8")
+    assert run(tmp_path, "-m", "orbit_lite.grpcio", "echo.py") == "hello"
+
+
+def test_the_programs_own_filter_still_decides_about_its_imports(tmp_path):
+    program = """
+import sys
+sys.set_lazy_imports_filter(lambda importer, name, names: name != "wave")
+import orbit_lite
+orbit_lite.OrbitError
+import wave, this
+print("wave" in sys.modules, "this" in sys.modules)
+"""
+    assert run(tmp_path, "-c", program) == "True False"
+
+
+ORDER = """syntax = "proto3"; package orders; import "google/protobuf/any.proto"; import "stock.proto";
+message Order { google.protobuf.Any extra = 1; }
+message Line { stock.Item item = 1; }"""
+
+
+@pytest.mark.slow
+def test_generated_code_knows_the_messages_of_the_packages_that_it_imports(tmp_path, monkeypatch):
+    pytest.importorskip("grpc_tools")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "stock.proto").write_text(
+        'syntax = "proto3"; package stock; message Item { string name = 1; }', "utf-8"
+    )
+    (tmp_path / "orders.proto").write_text(ORDER, "utf-8")
+    assert not main(["generate", "-o", "made", "orders.proto"])
+    program = """
+from made.orders import Order
+print(Order().from_json('{"extra": {"@type": "type.googleapis.com/stock.Item", "name": "tea"}}').extra.value)
+"""
+    assert run(tmp_path, "-c", program) == run(tmp_path, "-c", program, mode="normal") == r"b'\n\x03tea'"
