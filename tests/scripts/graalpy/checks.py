@@ -15,19 +15,24 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from network_wheel_checks import README, example, with_free_ports
 
 HOST, VENDOR = (Path(argument).resolve() for argument in sys.argv[1:])
-JAVA = ["java", "-XX:TieredStopAtLevel=1", "--enable-native-access=ALL-UNNAMED"]
+JAVA = [
+    "java",
+    "-XX:TieredStopAtLevel=1",
+    "--enable-native-access=ALL-UNNAMED",
+    "--sun-misc-unsafe-memory-access=allow",
+]
 PATIENCE = 600
 
 #: Serves README's greeter in place of `orbit-lite run`, which the network layer lacks, and runs README's client.
 SERVE_AND_CALL = """
-import asyncio, runpy
+import asyncio
 from greeter import Greeter
 from orbit_lite.rpc import Server
 
 async def main():
     async with Server([Greeter()]) as server:
         await server.start("127.0.0.1", 50051)
-        await asyncio.to_thread(runpy.run_path, "client.py")
+        await asyncio.to_thread(__import__, "client")
 
 asyncio.run(main())
 """
