@@ -242,7 +242,7 @@ class ActorAccess:
             timeout: the time limit of the whole transaction. None means the default of the node or client.
 
         Raises:
-            IdempotencyKeyReused: the id has committed with another function or other arguments.
+            IdempotencyKeyReused: the id has committed with another function or other arguments, or for another actor.
             TransactionAborted: the transaction did not commit in time, and nothing has changed.
             TransactionInDoubt: the cluster became unreachable during the commit. Ask `outcome` what happened.
         """

@@ -97,8 +97,10 @@ def release(cls, hint, upgrades, value, seen):
 
 
 def returning(value, hint):
+    outside = SimpleNamespace(value=value)  # a captured value would count as an argument
+
     async def function() -> hint:
-        return value
+        return outside.value
 
     return function
 

@@ -280,6 +280,70 @@ async def test_a_closures_amount_and_actor_count_as_arguments(client):
             await pay(account, cents)
 
 
+@dataclass
+class Order:
+    customer: str
+    cents: int
+
+
+@pytest.mark.parametrize("body", [Order, lambda *fields: [*fields], lambda *fields: dict(enumerate(fields))])
+async def test_the_data_of_a_closure_count_as_arguments(node, client, body):
+    def check_out(access, customer):
+        async def book():
+            await access.actor(Account, "shop").add(1)
+            return str(order)
+
+        order = body(customer, 5)
+        return access.transact(book, id="order")
+
+    receipt = await check_out(client, "ann")
+    for access in (node, client):
+        assert await check_out(access, "ann") == receipt
+        with pytest.raises(IdempotencyKeyReused, match="include the data of a closure"):
+            await check_out(access, "bob")
+    assert await balances(node, "shop") == [1]
+
+
+async def bill(subscription):
+    subscription.state.cents += 1
+    return await subscription.context.actor(Account, "shop").add(1)
+
+
+@actor("Subscription", errors=[IdempotencyKeyReused])
+@dataclass(init=False)  # its fields change, and are still no arguments
+class Subscription:
+    state: Balance
+    context: ActorContext
+
+    async def bill(self, way: str, id: str) -> int:
+        work = {
+            "method": [self._bill],
+            "argument": [bill, self],
+            "partial": [partial(Subscription._bill, self)],
+            "closure": [lambda: bill(self)],
+            "default": [lambda me=self: bill(me)],
+            "without self": [lambda context: context.actor(Account, "shop").add(1), self.context],
+        }
+        return await self.context.transact(*work[way], id=id)
+
+    async def _bill(self) -> int:
+        return await bill(self)
+
+
+@pytest.mark.parametrize("way", ["method", "argument", "partial", "closure", "default"])
+async def test_two_actors_that_use_one_id_do_not_get_each_others_result(node, way):
+    node.register(Subscription)
+    ann, bob = (node.actor(Subscription, name) for name in ("ann", "bob"))
+    assert await ann.bill(way, "may") == 1
+    with pytest.raises(IdempotencyKeyReused, match="has committed for another actor"):
+        await bob.bill(way, "may")
+    if way not in ("argument", "partial"):  # as an argument, a dataclass counts by its fields, too
+        assert await ann.bill(way, "may") == 1
+
+    assert await bob.bill(way, "may of bob") == 2
+    assert [await one.bill("without self", "fee") for one in (ann, bob)] == [3, 3]
+
+
 async def test_of_two_transactions_that_race_for_an_id_one_raises(node):
     async def pay(name):
         await node.actor(Account, name).add(1)

@@ -216,6 +216,10 @@ class Transactions:
         return known if known is not None and known.is_committed else None
 
     async def outcome(self, transaction: str) -> Outcome:
+        """Return how the transaction with this id has ended, in the form for user code; see `settle_for_good`."""
+        return without_stamp(await self.settle_for_good(transaction))
+
+    async def settle_for_good(self, transaction: str) -> Outcome:
         """Return how the transaction with this id has ended.
 
         If it has not committed yet, it is aborted for good: neither its running attempts nor their retries can commit
@@ -224,13 +228,12 @@ class Transactions:
         outcome = await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
         if outcome.is_committed:
             await self.records.begin(transaction, self.records.index)  # raises if a restore may have undone it
-        return without_stamp(outcome)
+        return outcome
 
     async def settle(self, transaction: str) -> Outcome:
         """Return how a transaction has ended, and abort those of its attempts that are still running.
 
-        A new attempt of the transaction may still commit afterwards. The method `outcome` differs in that it also
-        prevents this.
+        A new attempt of the transaction may still commit afterwards. `settle_for_good` also prevents this.
         """
         return await self.recall(transaction) or await self.records.settle(transaction)
 

@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite import IdempotencyKeyReused
 from orbit_lite.actors.call import ActorCall, current_call
-from orbit_lite.actors.transactions.fingerprints import Fingerprints
+from orbit_lite.actors.transactions.fingerprints import Fingerprints, as_of_client, is_of_node
 from orbit_lite.actors.workers import worker_step_key
 from orbit_lite.model import AddressableReference
 
@@ -36,14 +36,22 @@ def text(*args, function=pay):
     return Fingerprints("order", function, args).text
 
 
-def values():
-    cycle = [1]
-    cycle += [cycle, cycle]
+def data():
     return [
         *(None, True, 1, 2, 10**5000, 1.5, "1", "\ud800", b"1", Decimal("1.5"), UUID(int=1), date(2027, 1, 1), *Kind),
-        *([], [1], [1, 2], [2, 1], [[1], 2], {"a": 1}, {"a": 2}, {"b": 1}, {1, 3}, cycle, object()),
-        *(Order(1, object()), Order(2, object()), *(AddressableReference.of("Account", key) for key in (7, "7"))),
+        *([], [1], [1, 2], [2, 1], [[1], 2], {"a": 1}, {"a": 2}, {"b": 1}, {1, 3}),
+        *(Order(1, None), Order(2, None), *(AddressableReference.of("Account", key) for key in (7, "7"))),
     ]
+
+
+def no_data():
+    cycle = [1]
+    cycle += [cycle, cycle]
+    return [cycle, object(), Order(1, object()), Order(2, object())]
+
+
+def values():
+    return data() + no_data()
 
 
 def test_equal_data_is_the_same_work_and_other_data_is_not():
@@ -80,11 +88,34 @@ def closure_over(value):
     return lambda: pay(value)
 
 
-def test_the_plain_values_of_a_closure_count_as_arguments():
-    plain = [None, True, 5, 6, "5", Decimal(5), UUID(int=5), *Kind]
-    texts = [text(function=closure_over(value)) for value in plain]
-    assert texts == [text(function=closure_over(value)) for value in plain]
-    assert len(set(texts)) == len(plain)
+def default_of(value):
+    return lambda order=value: pay(order)
+
+
+def keyword_default_of(value):
+    return lambda *, order=value: pay(order)
+
+
+@pytest.mark.parametrize("capture", [closure_over, default_of, keyword_default_of])
+def test_the_values_that_a_nested_function_captures_count_as_arguments(capture):
+    saved = [f"null{text(function=capture(value))}" for value in data()]
+    for number, value in enumerate(data()):
+        repeat = Fingerprints("order", capture(value), [])
+        repeat.check(saved[number])
+        for other in saved[:number] + saved[number + 1 :]:
+            with pytest.raises(IdempotencyKeyReused):
+                repeat.check(other)
+
+
+@pytest.mark.parametrize("capture", [closure_over, default_of, keyword_default_of])
+def test_a_captured_value_does_not_count_unless_it_is_data_throughout(capture):
+    assert len({text(function=capture(value)) for value in no_data()}) == 1
+
+
+def test_the_last_line_is_that_of_release_0_15_0_which_knows_only_plain_captured_values():
+    first, second = (text(function=closure_over(Order(cents, None))).split("\n")[-1] for cents in (1, 2))
+    assert first == second
+    Fingerprints("order", closure_over(Order(3, None)), []).check(f"null{first}\r")
 
 
 def test_what_a_closure_can_change_is_no_other_work():
@@ -99,7 +130,6 @@ def test_what_a_closure_can_change_is_no_other_work():
     receipt = None
     book()
     assert text(function=book) == first
-    assert text(function=closure_over([])) == text(function=closure_over(log)) == text(function=closure_over(order))
 
 
 def test_a_closure_counts_as_it_is_when_it_gets_another_id():
@@ -117,6 +147,16 @@ def booking(cents):
         pay(cents)
 
     return book
+
+
+@pytest.mark.parametrize("end", ["", "\r"])
+def test_the_mark_of_a_client_changes_no_fingerprint(end):
+    of_node = f'"text "{text(1)}{end}'
+    of_client = as_of_client(of_node)
+    assert [is_of_node(result) for result in (of_node, of_client, as_of_client(of_client))] == [True, False, False]
+    Fingerprints("order", pay, [1]).check(of_client)
+    with pytest.raises(IdempotencyKeyReused):
+        Fingerprints("order", pay, [2]).check(of_client)
 
 
 @pytest.mark.parametrize("result", ["null", "[1] ", '"\\t"\n', "5\r"])

@@ -9,6 +9,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager
 
 from orbit_lite.actors.transactions.driver import LocalRun, Transactions
+from orbit_lite.actors.transactions.fingerprints import as_of_client, is_of_node
+from orbit_lite.actors.transactions.running import without_stamp
 from orbit_lite.actors.wire.calls import read_call
 from orbit_lite.actors.wire.participation import (
     MAX_ID,
@@ -18,12 +20,14 @@ from orbit_lite.actors.wire.participation import (
 )
 from orbit_lite.converters.presence import fields, flag, required, text, uint64
 from orbit_lite.errors import (
+    AuthenticationError,
     ClusterError,
     ConversionError,
     DrainingError,
     InternalError,
     OrbitError,
     OverloadedError,
+    Status,
     TransactionAborted,
     quote,
 )
@@ -44,6 +48,8 @@ _MOST_RUNS = 1_000
 _SILENCE, _LOOK = 60.0, 5.0
 #: Seconds for the work that follows a commit (`Run.afterwards`), unless the client gives a deadline.
 _AFTERWARDS = 30.0
+#: In a question to the access rules, stands for the types or methods that no rule names.
+_OTHERS = "*"
 
 
 class _Client:
@@ -166,6 +172,32 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         if self._is_draining:
             raise DrainingError("the node begins no new transactions")
 
+    # ------------------------------------------------------------ who may see a result
+
+    def _to_save(self, result: str) -> str:
+        """Return what is saved for a result that the current caller has sent."""
+        is_client, _ = self._caller()
+        return as_of_client(result) if is_client else result
+
+    async def _check_reader(self, id: str, outcome: Outcome) -> None:
+        """Check that the current caller may see the saved outcome of this id.
+
+        `Ids` keeps apart the transactions of clients with different rights. But a client that may call all types that
+        the rules name shares its ids with the nodes, whose functions may also call other types.
+
+        Raises:
+            AuthenticationError: a node has run the function, and the caller may not call all of its actors.
+        """
+        is_client, _ = self._caller()
+        if is_client and self._allow is not None and is_of_node(outcome.result):
+            actors = await self._transactions.records.actors_of(id)
+            try:
+                for actor_type in {actor.addressable_type for actor in actors} or {_OTHERS}:
+                    self._allow(actor_type, _OTHERS)
+            except AuthenticationError:
+                problem = f"transaction {quote(id)} has committed, for a caller who may call other actors"
+                raise AuthenticationError(problem, code=Status.PERMISSION_DENIED) from None
+
     # ------------------------------------------------------------ attempts
 
     async def attend(self, attend_request: lite.AttendRequest) -> AsyncGenerator[lite.AttendResponse, None]:
@@ -202,11 +234,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state, number, since = fields(begin_request), begin_request.number, begin_request.since
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)
+        name = text(state, "id", MAX_ID)
         with _TellingAborts():
-            run = await self._begin(
-                client, text(state, "id", MAX_ID), number, since, is_named=True, first=begin_request.first
-            )
+            run = await self._begin(client, name, number, since, is_named=True, first=begin_request.first)
         if isinstance(run, Outcome):
+            await self._check_reader(name, run)
             return OutcomeConverter.to_proto(run)
         client.keep(begin_request.number, None)
         return lite.TransactionOutcome(begun=run.attempt.begun)
@@ -295,11 +327,13 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             else:
                 check_node(current_call())
                 run = self._transactions.find(required(state, "transaction", TransactionContextConverter.from_proto))
-            ids, result = Ids(text(state, "id", MAX_ID), *self._caller()), text(state, "result") or None
+            ids = Ids(text(state, "id", MAX_ID), *self._caller())
+            result = self._to_save(text(state, "result")) or None
             earlier = None if result else await ids.committed(self._transactions)
             for id in [earlier] if earlier else ids.saved:
                 if (outcome := await run.nest(id, result)).is_committed:
                     break
+            await self._check_reader(id, outcome)
             return OutcomeConverter.to_proto(outcome)
 
     async def _end(self, client: _Client, number: int) -> None:
@@ -315,10 +349,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def commit(self, commit_request: lite.CommitRequest) -> lite.TransactionOutcome:
         """Commit the changes that an attempt of a client's transaction has made, and return the outcome."""
+        result = self._to_save(commit_request.result)
         with _TellingAborts():
             client, number = self._client(commit_request.fixed_client or commit_request.client), commit_request.number
             try:
-                outcome = await (run := client.find(number)).commit(commit_request.result)
+                outcome = await (run := client.find(number)).commit(result)
             finally:
                 await self._end(client, number)
         try:
@@ -327,7 +362,10 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 await work(asyncio.get_running_loop().time() + seconds)
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error
-        return lite.TransactionOutcome(outcome.is_committed, outcome.result)
+        if outcome.result == result:
+            return lite.TransactionOutcome(outcome.is_committed, commit_request.result)
+        await self._check_reader(run.attempt.id, outcome)  # another transaction has taken the id
+        return OutcomeConverter.to_proto(outcome)
 
     async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
         """Undo the changes of one attempt of a client's transaction, and end the attempt."""
@@ -346,10 +384,14 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         If the request sets `is_final`, later attempts of an uncommitted transaction cannot commit either.
         """
         state = fields(settle_request)
-        settle = self._transactions.outcome if flag(state, "is_final") else self._transactions.settle
+        is_final = flag(state, "is_final")
+        settle = self._transactions.settle_for_good if is_final else self._transactions.settle
         ids = Ids(text(state, "id", MAX_ID), *self._caller())
         for id in ids.saved:
             if (outcome := await settle(id)).is_committed:
-                return OutcomeConverter.to_proto(outcome)
-        earlier = await ids.committed(self._transactions)
-        return OutcomeConverter.to_proto(await settle(earlier) if earlier else outcome)
+                break
+        else:
+            if earlier := await ids.committed(self._transactions):
+                id, outcome = earlier, await settle(earlier)
+        await self._check_reader(id, outcome)
+        return OutcomeConverter.to_proto(without_stamp(outcome) if is_final else outcome)

@@ -191,10 +191,13 @@ class Interpreter:
         """Run the steps within `step` as one transaction, and record how it ends."""
         history = self.stage.history
 
-        async def function() -> int:
+        async def attempt() -> int:
             with history.running(transact) as run:
                 await replace(self, place=replace(self.place, function=run)).sequence(step)
                 return run.unit.number
+
+        async def function() -> int:  # it captures no data, so that all steps with one id are repeats of each other
+            return await attempt()
 
         with history.transacting(step, self.place) as transact:
             number = await self.access.transact(function, id=step.id, timeout=step.seconds or _PATIENCE)
