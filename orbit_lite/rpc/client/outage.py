@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Generic, TypeVar
 
 from orbit_lite._base.runtime.loop_hooks import cancel_before_close
+from orbit_lite.errors import ConnectError
+
+#: Least seconds between two dials for waiting calls, however small `redial_initial` is.
+_PAUSE = 0.05
 
 C = TypeVar("C")
 
@@ -72,3 +76,38 @@ class WaitingCalls(Generic[C]):
     def wake_all(self) -> None:
         if self.asleep:
             self.wake(self._calls)
+
+
+class Outage:
+    """The calls with `wait_for_ready` that wait for one server. The oldest of them dials."""
+
+    def __init__(self) -> None:
+        self.calls: WaitingCalls[object] = WaitingCalls()
+        self._loop: asyncio.AbstractEventLoop | None = None  # of these calls
+
+    async def wait(
+        self, *, is_over: Callable[[], bool], pause: Callable[[], float], dial: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Wait until `is_over` is true. Whatever makes it true must call `wake_all`.
+
+        Args:
+            pause: returns the seconds until the next dial is allowed.
+            dial: tries to connect, and may raise ConnectError.
+        """
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop:  # the oldest call of another loop may never run again
+            self.calls = WaitingCalls()
+            self._loop = loop
+        calls = self.calls
+        with calls.joined_by(object()) as call:
+            while not is_over():
+                if call is not calls.oldest:
+                    await calls.sleep(call)
+                    continue
+                await calls.sleep(call, max(_PAUSE, pause()))
+                with suppress(ConnectError):
+                    await dial()
+
+    def wake_all(self) -> None:
+        """Let each call check whether its wait is over."""
+        self.calls.wake_all()

@@ -120,7 +120,7 @@ class PooledCaller(Caller):
         if self._attempt is not None:
             self._attempt.last = slot
 
-    def _catching_up(self, now: float, expires: float) -> Awaitable[None] | None:
+    def catching_up(self, now: float, expires: float) -> Awaitable[None] | None:
         endpoint = self._endpoint
         if self._avoid is not None or (endpoint.admission.is_active and self._is_admitted is None):
             return None
@@ -174,7 +174,7 @@ class PooledCaller(Caller):
             return await self.open_stream(headers, end=end)
         return await slot.connection.open_stream(headers, end=end)
 
-    def _explain_wait(self) -> str:
+    def explain_wait(self) -> str:
         limit = self._endpoint.explain_wait()
         return limit and f"a free stream, and {limit}"
 
@@ -185,7 +185,7 @@ class PooledCaller(Caller):
             self._is_admitted = False
         return self._is_admitted is None
 
-    def _report_to(self, record: AttemptRecord) -> None:
+    def report_to(self, record: AttemptRecord) -> None:
         self.record = record
 
     def got_headers(self) -> None:
