@@ -12,7 +12,7 @@ from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame
 
 from orbit_lite.errors import BreakerOpen, OrbitError, Status
 from orbit_lite.rpc import ConnectionPool, DeadlineExceeded, PooledChannel, TransportConfig
-from orbit_lite.rpc.client.call import ClientCall
+from orbit_lite.rpc.client.calls.unary_call import UnaryCall
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
@@ -86,7 +86,7 @@ async def connected(raw_server: Callable[..., Any]) -> AsyncIterator[Ends]:
 
 async def test_a_usual_reply_needs_no_stream(raw_server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     async with connected(raw_server) as ends:
-        monkeypatch.delattr(ClientCall, "take_over")
+        monkeypatch.delattr(UnaryCall, "run")
         assert await ends.ask() == b"hi"
         assert (ends.connection.streams, ends.channel.open_streams, ends.pool.stats.total_requests) == ({}, 0, 4)
 
