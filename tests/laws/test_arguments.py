@@ -258,7 +258,7 @@ async def test_the_class_of_a_config_is_refused_and_a_stand_in_for_text_works(at
     await raft_server(at, address=UserString("127.0.0.1:0"))
 
 
-@pytest.mark.parametrize("cls", [Channel, ConnectionPool, Server, RaftConsensus])
+@pytest.mark.parametrize("cls", [Channel, ConnectionPool, BalancedChannel, Server, RaftConsensus])
 def test_a_docstring_describes_each_argument(cls):
     names = {name for name in inspect.signature(inspect.unwrap(cls.__init__)).parameters if name[0] != "_"}
-    assert names - {"self"} == set(re.findall(r"^    (\w+): ", inspect.getdoc(cls), re.MULTILINE))
+    assert names - {"self"} == set(re.findall(r"^    \**(\w+): ", inspect.getdoc(cls), re.MULTILINE))

@@ -16,6 +16,7 @@ from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client._dial_errors import DialFailure
 from orbit_lite.rpc.client.calls.caller import Caller
 from orbit_lite.rpc.client.dial import Dialer
+from orbit_lite.rpc.client.options import ChannelOptions
 from orbit_lite.rpc.client.outage import Outage
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.link.connection import Connection
@@ -31,25 +32,23 @@ log = logging.getLogger("orbit_lite.rpc")
 class Connector(Caller):
     """Keeps one connection to a server, and opens the streams of all calls of a `Channel` on it.
 
-    Args:
-        redial_initial: seconds after a first failed dial until the next.
-
     Attributes:
         connection: the connection for new calls.
         connections_made: how many there have been. While it stays the same, all answers come from the same peer.
         dialling: the dial that is under way.
     """
 
-    def __init__(self, dialer: Dialer, target: Target, config: TransportConfig, redial_initial: float) -> None:
+    def __init__(self, dialer: Dialer, target: Target, config: TransportConfig, options: ChannelOptions) -> None:
         self.dialer = dialer
         self.target = target
         self.config = config
         self.endpoint = dialer.endpoint
+        self.waits_for_ready = options.get("wait_for_ready", False)
         self.connection: Connection | None = None
         self.connections_made = 0
         self.dialling: asyncio.Future[Connection] | None = None
         self.is_closed = False
-        self._redial = Redial(Backoff(redial_initial))
+        self._redial = Redial(Backoff(options.get("redial_initial", 1.0)))
         self._has_to_last = 0.0  # if the connection ends before this loop time, that counts as a failed dial
         self._failure = ""  # why there is no connection now
         self._dial_failure = DialFailure()  # of the last dial

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from orbit_lite._base.background import spawn
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.client.channel import Channel, endpoint_of
+from orbit_lite.rpc.client.options import BlockingOptions, ChannelOptions, PoolOptions, only
 from orbit_lite.rpc.endpoint import Endpoint, is_dns_target
 
 if TYPE_CHECKING:
@@ -26,12 +27,8 @@ if TYPE_CHECKING:
 
 AsyncChannel: TypeAlias = "Channel | PooledChannel | BalancedChannel"
 
-#: What to do in place of each argument that only a `Channel` has.
-_INSTEAD = {
-    "wait_for_ready": 'set "waitForReady" in a service_config',
-    "server_hostname": "call each server by a name that its certificate has",
-    "authority": "call each server by the name that requests must have",
-}
+_OF_POOL = "retry", "breaker", "pool"
+_OF_BALANCER = "policy", "service_config", "zone"
 
 
 class InnerChannel(NamedTuple):
@@ -59,37 +56,18 @@ def names_several(target: object) -> bool:
 
 
 def inner_channel(
-    host: Any,
-    port: int | None,
-    path: str | None,
-    web_prefix: str | None,
-    *,
-    shared: dict[str, Any],
-    of_channel: dict[str, Any],
-    of_pool: dict[str, Any],
-    of_balancer: dict[str, Any],
+    host: Any, port: int | None, path: str | None, web_prefix: str | None, options: BlockingOptions
 ) -> InnerChannel:
-    """Return the channel for the arguments of a `BlockingChannel`. Raises the errors of that channel's class.
-
-    Args:
-        shared: the arguments that both `Channel` and `ConnectionPool` take.
-        of_channel: the further arguments of `Channel`.
-        of_pool: the further arguments of `ConnectionPool`. None stands for an argument that was left out.
-        of_balancer: the further arguments of `BalancedChannel`, likewise.
-    """
+    """Return the channel for the arguments of a `BlockingChannel`. Raises the errors of that channel's class."""
     is_several = names_several(host)
-    is_balanced = is_several or any(value is not None for value in of_balancer.values())
-    if not is_balanced and all(value is None for value in of_pool.values()):
-        channel = Channel(host, port, path=path, _web_prefix=web_prefix, **shared, **of_channel)
+    is_balanced = is_several or any(options.get(name) is not None for name in _OF_BALANCER)
+    if not is_balanced and all(options.get(name) is None for name in _OF_POOL):
+        channel = Channel(host, port, path=path, _web_prefix=web_prefix, **only(ChannelOptions, options))
         return InnerChannel(channel, channel, channel.close, channel.endpoint.url, channel.endpoint)
 
     from orbit_lite.rpc.client.pool import ConnectionPool  # noqa: PLC0415
-    from orbit_lite.rpc.client.pooled_channel import PooledChannel  # noqa: PLC0415
 
-    for name, value in of_channel.items():
-        if value:
-            raise ConfigurationError(f"{name}: a channel that retries or balances does not take it; {_INSTEAD[name]}")
-    pool = ConnectionPool(**shared, **of_pool)
+    pool = ConnectionPool(options.get("config"), pool=options.get("pool"), **only(PoolOptions, options))
     endpoint = None
     target = host
     if is_several:
@@ -98,16 +76,21 @@ def inner_channel(
     elif isinstance(host, str) and "://" in host and port is None and path is None:
         endpoint = pool.credentials.endpoint(host)
     else:
-        endpoint = target = endpoint_of(host, port, path, has_tls=bool(shared["ssl"]), web_prefix=web_prefix)
+        endpoint = target = endpoint_of(host, port, path, has_tls=bool(options.get("ssl")), web_prefix=web_prefix)
 
     def close() -> None:
         spawn(pool.close(), "close the pool")
 
     if endpoint is not None and not is_balanced:
-        return InnerChannel(PooledChannel(pool.hold(endpoint), retry=True), pool, close, endpoint.url, endpoint)
+        return InnerChannel(pool._channel_to(pool.hold(endpoint), retry=True), pool, close, endpoint.url, endpoint)
 
     from orbit_lite.rpc.client.balance.channel import BalancedChannel  # noqa: PLC0415
     from orbit_lite.rpc.client.balance.resolve import Address  # noqa: PLC0415
 
-    balanced = BalancedChannel(Address(target) if isinstance(target, Endpoint) else target, pool=pool, **of_balancer)
+    balanced = BalancedChannel(
+        Address(target) if isinstance(target, Endpoint) else target,
+        pool=pool,
+        policy=options.get("policy"),
+        service_config=options.get("service_config"),
+    )
     return InnerChannel(balanced, pool, close, balanced._group.name, endpoint)

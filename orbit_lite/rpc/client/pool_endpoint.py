@@ -10,7 +10,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from math import inf
 from time import monotonic
@@ -30,18 +30,18 @@ from orbit_lite.rpc.client.calls.limit_pause import LimitPause
 from orbit_lite.rpc.client.calls.record import Holdup
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
+from orbit_lite.rpc.client.options import ClientOptions, verified_name
+from orbit_lite.rpc.client.outage import Outage
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, throttling_of
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
-from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.log_limit import LogLimit
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
-from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
 
@@ -135,9 +135,7 @@ class PoolEndpoint:
         credentials: Credentials,
         policy: RetryPolicy,
         breaker: BreakerConfig,
-        compression: str | None = None,
-        interceptors: Sequence[Interceptor] = (),
-        tracing: CallTracing | None = None,
+        options: ClientOptions,
         bounds_queues: bool = False,
     ) -> None:
         self.endpoint = endpoint
@@ -177,9 +175,10 @@ class PoolEndpoint:
         self._gone = ""  # why the peer was given up; empty once it is reached again
         self._is_closed = False
         self.dialer = Dialer(endpoint, config, credentials)
-        self.target = Target(
-            endpoint, config, credentials, compression=compression, interceptors=interceptors, tracing=tracing
-        )
+        self.dialer.server_hostname = verified_name(options)
+        self.target = Target(endpoint, config, credentials, options)
+        self._outage = Outage()
+        self._is_awaited = False  # whether a call with `wait_for_ready` has failed to connect since the last success
 
     # ------------------------------------------------------------ calls
 
@@ -264,6 +263,23 @@ class PoolEndpoint:
             raise ConnectError(problem, peer=self.endpoint.url)
         return verdict
 
+    async def wait_for_server(self) -> None:
+        """For a call that could not connect, wait until a connection is there, or the endpoint is closed."""
+        self._is_awaited = True
+        await self._outage.wait(
+            is_over=lambda: not self._is_awaited or self._is_closed,
+            pause=lambda: self.assignment.redial.next_dial - monotonic(),
+            dial=self._redial_in_outage,
+        )
+
+    async def _redial_in_outage(self) -> None:
+        self.release(await self.acquire())
+        self._end_outage()
+
+    def _end_outage(self) -> None:
+        self._is_awaited = False
+        self._outage.wake_all()
+
     def redial_wait(self, since: float) -> float:
         """Return how many seconds after the time `since` the last failed dial has spent in its backoff."""
         start, end = self._last_backoff
@@ -280,14 +296,16 @@ class PoolEndpoint:
             raise OverloadedError(f"{problem} (max_connections_per_endpoint)", peer=self.endpoint.url) from None
 
     def explain_wait(self) -> str:
-        """Return the limit that has kept an expired call from being sent, and warn of it. Else return ""."""
+        """Return what an expired call has waited for, or "" if that is unknown. Warn if it was a free stream."""
+        if self._is_awaited and not self.assignment.open_connections:
+            return f"a connection; last failure: {self._last_failure}"
         now = monotonic()
         if not self.assignment.is_full(now):
             return ""
         limit = "all connections are full (max_connections_per_endpoint, and the server's max_concurrent_streams)"
         if self._warnings.allows(now):  # grpcio's interface shows no text for an expired call
             log.warning("calls to %s expire while they wait for a free stream: %s", self.endpoint.url, limit)
-        return limit
+        return f"a free stream, and {limit}"
 
     async def _wait(self, waiter: Waiter) -> Slot:
         granted = self._wait_queue[waiter] = cancel_before_close(asyncio.get_running_loop().create_future())
@@ -424,6 +442,7 @@ class PoolEndpoint:
             self._gone = ""
             slot = self.assignment.opened(connection, monotonic(), random.random())
             slot.created_at = time.time()
+            self._end_outage()
             self.on_connected()
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
@@ -484,6 +503,7 @@ class PoolEndpoint:
         if self.dialer.claim.has_remains:
             self.claim_loop()
         self._is_closed = True
+        self._end_outage()
         for waiter in self.assignment.abandon():
             settle([self._wait_queue[waiter]], self._closed_error())
         await self._dialling.cancel()

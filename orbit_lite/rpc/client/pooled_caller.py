@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from math import inf
@@ -23,11 +24,16 @@ from orbit_lite.rpc.wire.metadata import Headers
 from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.telemetry.metrics import MethodStats
 
+#: Seconds after which a call with `wait_for_ready` asks an open breaker again.
+_SHORTEST_RECHECK = 0.05
+_LONGEST_RECHECK = 1.0
+
 
 class Pooled(Protocol):
     """What a `PooledCaller` uses of its `PooledChannel`."""
 
     _endpoint: PoolEndpoint
+    _waits_for_ready: bool
     target: Target
 
     def open_at_once(
@@ -81,10 +87,12 @@ class PooledCaller(Caller):
         "_sent",
         "_started",
         "_stats",
+        "_waits_for_breaker",
         "at",
         "record",
         "slot",
         "target",
+        "waits_for_ready",
     )
 
     def __init__(
@@ -104,6 +112,8 @@ class PooledCaller(Caller):
         self._holdup: Holdup | None = None
         self.target = channel.target
         self._channel = channel
+        self.waits_for_ready = channel._waits_for_ready
+        self._waits_for_breaker = False
         self.at = at
         self._started = self._sent = started  # `_sent`: after the wait for admission
         self._stats = stats
@@ -174,9 +184,17 @@ class PooledCaller(Caller):
             return await self.open_stream(headers, end=end)
         return await slot.connection.open_stream(headers, end=end)
 
+    async def wait_for_server(self) -> None:
+        pause = inf if self._holdup is None else self._holdup.breaker_pause
+        self._waits_for_breaker = pause < inf
+        if self._waits_for_breaker:  # it may close early, or admit its probe, without any event
+            await asyncio.sleep(min(max(pause, _SHORTEST_RECHECK), _LONGEST_RECHECK))
+            self._waits_for_breaker = False
+        else:
+            await self._endpoint.wait_for_server()
+
     def explain_wait(self) -> str:
-        limit = self._endpoint.explain_wait()
-        return limit and f"a free stream, and {limit}"
+        return "an open breaker" if self._waits_for_breaker else self._endpoint.explain_wait()
 
     def _needs_admission(self, headers: Callable[[], Headers]) -> bool:
         if not self._endpoint.admission.is_active:

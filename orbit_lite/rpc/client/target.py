@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 import copy
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from orbit_lite._base.kinds import check_kind, checked_items
-from orbit_lite.errors import Status
+from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.call_log import client_log, log_call
 from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.client.options import ClientOptions
 from orbit_lite.rpc.endpoint import Endpoint, without_interface
-from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.timers import Timers
 from orbit_lite.rpc.method import UNARY, Method, method_of
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE, TransportConfig, check_compression
-from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.framing import RESULT_PATHS, framer
 from orbit_lite.rpc.wire.headers import RequestHeads
 from orbit_lite.rpc.wire.metadata import Metadata
@@ -62,9 +60,7 @@ class Target:
     """The settings that all calls to one server share: request headers, size limits, interceptors and tracing.
 
     Args:
-        authority: the `:authority` header of requests. By default that is the endpoint's address.
-        compression: "gzip" for requests, or None.
-        wait_for_ready: calls wait while the server cannot be reached.
+        options: the client's, as `checked` has returned them.
     """
 
     def __init__(
@@ -72,31 +68,27 @@ class Target:
         endpoint: Endpoint,
         config: TransportConfig,
         credentials: Credentials,
-        *,
-        authority: str | None = None,
-        interceptors: Sequence[Interceptor] = (),
-        compression: str | None = None,
-        wait_for_ready: bool = False,
-        tracing: CallTracing | None = None,
+        options: ClientOptions | None = None,
     ) -> None:
-        if tracing is not None:
-            check_kind("tracing", tracing, CallTracing, "wants")
+        options = options or {}
         self.url = endpoint.url
         self.endpoint = endpoint
-        self.tracing = tracing
+        self.tracing = options.get("tracing")
         self.request_timeout = config.request_timeout
         self.max_request_size = config.max_send_size or config.max_message_size
         self.max_reply_size = config.max_message_size
         self._max_result_size = LARGEST_MESSAGE
-        self.packed: bool | str = check_compression(compression) is not None
-        self.interceptors = checked_items("interceptors", interceptors, "a function", "__call__")
-        self.wait_for_ready = wait_for_ready
+        self._lowered: dict[
+            str, str
+        ] = {}  # the service config's fields, by the settings whose limits they have lowered
+        self.packed: bool | str = check_compression(options.get("compression")) is not None
+        self.interceptors = options.get("interceptors", ())
         #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.
         self.make_call: Callable[..., Any] | None = None
         self.extensions: Extensions | None = None  # those listeners and codecs
         self._shared_names = credentials.metadata.keys()
         scheme, shown = "https" if endpoint.tls else "http", credentials.metadata
-        authority = without_interface(authority or endpoint.authority)
+        authority = without_interface(options.get("authority") or endpoint.authority)
         heads = RequestHeads(scheme, authority, USER_AGENT, packed=self.packed, metadata=shown)
         #: Returns the headers of a request. An attribute for speed, since every call uses it.
         self.request_headers = heads.request
@@ -119,16 +111,27 @@ class Target:
         log_call(client_log, path, peer=self.url, status=status.name, seconds=monotonic() - started, names=names)
 
     def limited(self, request: int | None, reply: int | None) -> Target:
-        """Return a copy of this target with lower size limits for requests and replies. None leaves a limit as is."""
+        """Return a copy of this target with a service config's size limits, if they are lower. None lowers nothing."""
         target = self._limited.get((request, reply))
         if target is None:
             target = self._limited[request, reply] = self.copy()
-            if request is not None:
-                target.max_request_size = min(request, self.max_request_size)
+            target._lowered = self._lowered.copy()
+            if request is not None and request < self.max_request_size:
+                target.max_request_size = request
+                target._lowered["(max_send_size, or else max_message_size)"] = "maxRequestMessageBytes"
+            if reply is not None and reply < self.max_reply_size:
+                target._lowered["(max_message_size)"] = "maxResponseMessageBytes"
             if reply is not None:
                 target.max_reply_size = min(reply, self.max_reply_size)
                 target._max_result_size = min(reply, self._max_result_size)
         return target
+
+    def name_limit(self, error: OrbitError) -> None:
+        """Let an error of this side name the service config's field, if that has set the limit which it names."""
+        for setting, field in self._lowered.items():
+            if error.message.endswith(setting):
+                error.message = f"{error.message.removesuffix(setting)}({field} in the service config)"
+                error.args = (error.message,)
 
     def largest_reply(self, path: str) -> int:
         """Return the size limit, in bytes, for the replies of the method at `path`.

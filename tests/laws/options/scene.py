@@ -18,6 +18,8 @@ class Recorder(AsyncExitStack):
 
     Attributes:
         seen: the metadata of each call that has reached a handler.
+        authorities: the `:authority` of each such call.
+        peers: the client's port for each such call.
         failures: how many of the first calls get UNAVAILABLE, after their handler has begun.
     """
 
@@ -25,10 +27,14 @@ class Recorder(AsyncExitStack):
         super().__init__()
         self.paths = {kind: f"/{service}/{kind}" for kind in KINDS}
         self.seen = []
+        self.authorities = []
+        self.peers = []
         self.failures = 0
 
     async def answer(self, call):
         self.seen.append(call.metadata)
+        self.authorities.append(dict(call.stream.head.fields)[":authority"])
+        self.peers.append(rpc.current_call().peer.port)
         requests = [request async for request in call]
         if len(self.seen) <= self.failures:
             raise rpc.Unavailable("try again")
@@ -37,10 +43,11 @@ class Recorder(AsyncExitStack):
     def __mapping__(self):
         return {path: Handler(self.answer, KINDS[kind], bytes, bytes) for kind, path in self.paths.items()}
 
-    async def start(self, port=0, ssl=None):
-        self.server = await self.enter_async_context(rpc.Server([self]))
-        await self.server.start("127.0.0.1", port, ssl=ssl)
-        self.address = f"127.0.0.1:{self.server.port}"
+    async def start(self, *, config=None, ssl=None, sock=None):
+        self.server = await self.enter_async_context(rpc.Server([self], config=config))
+        await (self.server.start("127.0.0.1", 0, ssl=ssl) if sock is None else self.server.start(sock=sock))
+        self.port = self.server.port
+        self.address = f"127.0.0.1:{self.port}"
 
     async def call(self, channel, kind="unary_unary", request=b"word", **options):
         """Make one call as a generated stub would, and return its reply."""
@@ -80,6 +87,10 @@ async def reserved(stack, address, **options):
     return (await stack.enter_async_context(rpc.ConnectionPool(**options))).reserve(address, is_traced=True)
 
 
+async def balanced(stack, address, **options):
+    return await stack.enter_async_context(rpc.BalancedChannel([address], **options))
+
+
 async def balanced_on_a_pool(stack, address, **options):
     return rpc.BalancedChannel([address], pool=await stack.enter_async_context(rpc.ConnectionPool(**options)))
 
@@ -100,5 +111,6 @@ def blocking_balanced(stack, address, **options):
     return blocking(stack, [address], **options)
 
 
-RETRYING = [pool, balanced_on_a_pool, blocking_pool, blocking_balanced]
+BALANCING = [balanced, blocking_balanced]
+RETRYING = [pool, balanced, balanced_on_a_pool, blocking_pool, blocking_balanced]
 CLIENTS = [channel, channel_from_url, reserved, blocking, blocking_from_url, *RETRYING]

@@ -140,14 +140,6 @@ async def test_closing_fails_running_and_later_calls(serve, form):
     assert service.calls == 1
 
 
-@pytest.mark.parametrize(
-    "argument", [{"wait_for_ready": True}, {"authority": "a:1"}, {"server_hostname": "a", "ssl": True}]
-)
-def test_an_argument_that_pools_lack_is_refused(argument):
-    with pytest.raises(ConfigurationError, match=f"{next(iter(argument))}: a channel that retries"):
-        BlockingChannel("127.0.0.1:1", retry=RetryConfig(), **argument)
-
-
 def test_several_servers_take_no_separate_port():
     with pytest.raises(ConfigurationError, match="each address has its own"):
         BlockingChannel(["127.0.0.1:1"], 2)
