@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, KeysView, Sequence
 from typing import Any, Final, NamedTuple
 
-from orbit_lite.actors.turns.tracking import HAS_COUNTS, Live, Row, Tracked, parts_of, rows_ended_by
+from orbit_lite.actors.turns.ended_rows import Row, rows_ended_by
+from orbit_lite.actors.turns.tracking import HAS_COUNTS, Live, Tracked, parts_of
 from orbit_lite.actors.values.snapshot import Snapshot, snapshot_of
 from orbit_lite.model.rows import SpaceChange
 

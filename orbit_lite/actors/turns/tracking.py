@@ -19,24 +19,22 @@ from __future__ import annotations
 import gc
 import sys
 from collections import deque
-from collections.abc import Callable, Collection, Hashable, Iterable, KeysView, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, KeysView, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 from weakref import ref
 
 from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite.actors.model.limits import LARGEST_ROW
 from orbit_lite.actors.state import BadState, StateCodec, StateType
-from orbit_lite.actors.turns.declared import Declared, key_of_position
+from orbit_lite.actors.turns.declared import Declared
+from orbit_lite.actors.turns.ended_rows import Row, forget_ended
 from orbit_lite.actors.values.base import Run
 from orbit_lite.actors.values.fields import fields_of, is_record
 from orbit_lite.actors.values.snapshot import Snapshot, snapshot_of
 from orbit_lite.model.rows import SpaceChange
-
-#: A space and a key.
-Row: TypeAlias = tuple[str, bytes]
 
 #: Bytes that tracking a value costs besides its own, and the bytes after which unused live values are dropped.
 _PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
@@ -177,7 +175,7 @@ class Live:
             change: the change to its rows.
             dropped: the positions of the items that the change removes from the front of a list.
         """
-        _forget(self.values, space, change, dropped)
+        forget_ended(self.values, space, change, dropped)
 
     def save_again(self, tracked: Tracked) -> None:
         """Make the next `flush` save a value, even if it has not changed since the last one."""
@@ -225,7 +223,7 @@ class Kept:
 
     def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
         """Stop tracking the values that a change replaces or deletes. The arguments are those of `Live.forget`."""
-        _forget(self._values, space, change, dropped)
+        forget_ended(self._values, space, change, dropped)
 
     def take_back(self, tracked: Tracked) -> bool:
         """Stop watching a value, because it is live again. Return False if its row has been replaced or deleted."""
@@ -311,20 +309,6 @@ def lendable(values: Sequence[Tracked], state: object) -> list[Tracked]:
     used = [tracked for tracked in values if _used_parts(tracked)]
     in_state = _parts(state)[0].keys() if used else {}.keys()
     return [tracked for tracked in used if in_state.isdisjoint(_parts(tracked.value)[0])]
-
-
-def _forget(values: dict[Row, Any], space: str, change: SpaceChange, dropped: range) -> None:
-    if values:
-        for row in rows_ended_by(values, space, change, dropped):
-            values.pop(row, None)
-
-
-def rows_ended_by(rows: Collection[Row], space: str, change: SpaceChange, dropped: range) -> list[Row]:
-    """Return at least those of `rows` that a change replaces or deletes. See `Live.forget` for the other arguments."""
-    written = [(space, key) for key in change.rows]
-    if change.is_cleared or len(dropped) > len(rows):
-        return written + [row for row in rows if row[0] == space and (change.is_cleared or row[1] < change.floor)]
-    return written + [(space, key_of_position(position)) for position in dropped]
 
 
 # ------------------------------------------------------------ who refers to a value

@@ -175,7 +175,7 @@ async def test_a_node_of_another_cluster_takes_the_scheduled_calls_of_the_type(d
 
 def test_too_many_refused_types_for_a_tag_count_as_all():
     node = OrbitNode(port=0, actors=[version("Account", Before), version("Page", Before)])
-    node._refused = ["Page", "Account2"]
+    node._refused_types = ["Page", "Account2"]
     assert served_by(node.info) == ["Account"]
-    node._refused = [f"Type{number}" for number in range(200)]
+    node._refused_types = [f"Type{number}" for number in range(200)]
     assert (served_by(node.info), max(map(len, node.info.capabilities.tags.values())) <= 1000) == ([], True)
