@@ -10,6 +10,7 @@ import pytest
 from orbit_lite.actors.calls import probation
 from orbit_lite.actors.calls.scheduled_work import ScheduledWork
 from orbit_lite.actors.patience import Patience, _try
+from orbit_lite.actors.turns.repeats import Repeats
 from orbit_lite.actors.workflows.activation.inbox import Inbox
 from orbit_lite.actors.workflows.control.starting import Starter
 from orbit_lite.actors.workflows.execution.ledger import Ledger
@@ -73,6 +74,7 @@ def test_a_key_that_changes_is_noticed(monkeypatch):
     ("rule", "owner", "name", "careless"),
     [
         ("retries", ScheduledWork, "run", lambda self, cell, call, serve, **_: serve()),
+        ("reruns", Repeats, "checked", lambda self, call, saved: saved),
         ("patience", Patience, "outlast", lambda self, request, tries: _try(request, tries)),
         ("repeats", Starter, "_has_other_arguments", lambda *_: False),
         ("repeats", Inbox, "send_or_fail", Inbox.send),

@@ -13,7 +13,8 @@ from random import Random
 from typing import Any
 
 from orbit_lite import ActorContext, actor, step_key, workflow
-from orbit_lite.node.testing.simulation.actors.workflows.chores import Clerk, Courier, errand
+from orbit_lite.node.testing.simulation.actors.workflows.bookings import Bookings, Clerk, pay_in_step
+from orbit_lite.node.testing.simulation.actors.workflows.chores import Courier, errand
 from orbit_lite.node.testing.simulation.actors.workflows.model import SIGNAL, Model, Refusal
 
 KEYS = ("a", "b", "c")
@@ -25,7 +26,8 @@ _LEAVES = {
     "nested": 2,
     "transaction": 2,
     "refused": 1,
-    "reminder": 1,
+    "reminder": 2,
+    "payments": 1,
     "errand": 1,
     "sleep": 2,
     "wait": 2,
@@ -104,8 +106,9 @@ class Worker:
     state: WorkerState
     context: ActorContext
 
-    def __init__(self, model: Model) -> None:
+    def __init__(self, model: Model, bookings: Bookings) -> None:
         self._model = model
+        self._bookings = bookings
 
     @workflow
     async def work(self, name: str, rounds: list[Any], signals: list[int], is_endless: bool) -> list[int]:
@@ -154,6 +157,8 @@ class Worker:
                         continue
                 case "reminder", key, _, failures:
                     await context.step(name, context.actor(Clerk, key).plan, name, failures)
+                case "payments", *_:
+                    await context.step(name, pay_in_step, self._bookings, context, name)
                 case "errand", _, seconds, cuts:
                     await context.step(name, errand, self._model, context.actor(Courier, name), name, seconds, cuts)
                 case "sleep", _, seconds, _:
