@@ -83,6 +83,35 @@ async def test_a_scheduled_call_that_fails_after_a_change_on_another_node_is_par
         assert await first.actor(Account, "ann").credit(0) == 500
 
 
+async def test_a_drain_waits_for_a_scheduled_method(make_node):
+    begun, has_begun = [], asyncio.Event()
+
+    @actor("Bonus")
+    class Bonus:
+        state: Balance
+        context: ActorContext
+
+        async def promise(self) -> None:
+            self.context.later("pay")
+
+        async def pay(self) -> None:
+            begun.append(await self.context.actor(Account, "ann").credit(500))
+            has_begun.set()
+            await asyncio.sleep(0.3)
+            self.state.cents += 1
+
+        async def outcome(self) -> tuple[int, int]:
+            return self.state.cents, len(await self.context.recorded())
+
+    async with make_node(0, Account, Bonus) as node:
+        await node.actor(Bonus, "ann").promise()
+        await has_begun.wait()
+        assert (await node.drain()).completed
+    async with make_node(0, Account, Bonus) as node:
+        assert await node.actor(Bonus, "ann").outcome() == (1, 0)
+    assert begun == [500]
+
+
 @pytest.mark.parametrize("way", ["node", pytest.param("client", marks=pytest.mark.slow)])
 async def test_a_job_does_not_begin_again_because_a_drain_cuts_off_its_call(make_node, way):
     jobs, counts, is_rendering = Jobs("shop"), Counter(), asyncio.Event()

@@ -66,6 +66,13 @@ def log():
         logging.getLogger("shop").exception("no luck")
 
 
+def due_after_crash(path: Path) -> str:
+    if not path.exists():
+        path.write_text(orbit_lite.due_time().isoformat(), encoding="ascii")
+        os._exit(3)
+    return orbit_lite.due_time().isoformat()
+
+
 def key_after_crash(path: Path) -> str:
     if not path.exists():
         path.write_text(orbit_lite.step_key(), encoding="ascii")

@@ -209,6 +209,11 @@ async def test_a_crash_is_retried_with_the_same_key(node, tmp_path, caplog):
     assert "has ended with exit code 3" in caplog.text
 
 
+async def test_a_crash_is_retried_with_the_same_due_time(node, tmp_path):
+    due = await step(node, functions.due_after_crash, tmp_path / "due", retries=1, backoff=0)
+    assert due == (tmp_path / "due").read_text(encoding="ascii")
+
+
 @needs.signals
 async def test_a_crash_names_its_signal_and_spares_the_neighbour(tmp_path):
     async with node_with(2) as node:

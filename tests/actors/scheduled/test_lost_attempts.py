@@ -1,0 +1,214 @@
+"""A crash of a scheduled method's node neither doubles its changes nor drops the rest of the method."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+import pytest
+
+from orbit_lite import ActorContext, InvocationFailed, Jobs, Queue, actor, due_time, read_only, retryable
+from orbit_lite.model.stops import STOPPED
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+
+pytestmark = pytest.mark.real_loop
+
+HOUR = 3600
+
+
+@dataclass
+class Statement:
+    lines: list[int] = field(default_factory=list)
+
+
+@actor("Account")
+class Account:
+    state: Statement
+
+    async def book(self, cents: int, seconds: float = 0) -> None:
+        await asyncio.sleep(seconds)
+        self.state.lines.append(cents)
+
+    @read_only
+    async def lines(self) -> list[int]:
+        return self.state.lines
+
+    async def due(self) -> str:
+        return str(due_time())
+
+
+@actor("Cashier")
+class Cashier:
+    state: Statement
+    context: ActorContext
+
+    def __init__(self, times: list) -> None:
+        self.times = times
+
+    async def plan(self, method: str, every: str = "") -> None:
+        self.context.later(method, every=every, at=self.context.now() + timedelta(seconds=0.1))
+
+    async def states(self) -> list[str]:
+        calls = await self.context.recorded()
+        return [("waits" if call.at else "parked") if STOPPED in call.problem else call.problem for call in calls]
+
+    def _account(self):
+        return self.context.actor(Account, self.context.key)
+
+    async def call(self) -> None:
+        await self._account().book(1)
+        await asyncio.sleep(5)
+        await self._account().book(2)
+
+    async def read(self) -> None:
+        await self._account().lines()
+        await asyncio.sleep(5)
+        await self._account().book(2)
+
+    async def transact_first(self) -> None:
+        await self.context.transact(self._account().book, 1)
+        await asyncio.sleep(5)
+        await self._account().book(2)
+
+    async def transact_slowly(self) -> None:
+        await self.context.transact(self._account().book, 1, 5)
+        await self._account().book(2)
+
+    async def only_transact(self) -> None:
+        await self.context.transact(self.context.actor(Account, "a").book, 1)
+
+    @retryable
+    async def transact_with_ids(self) -> None:
+        for cents in 1, 2:
+            await self.context.transact(self._account().book, cents, id=cents)
+            await asyncio.sleep(5)
+
+    async def note_time(self) -> None:
+        self.times.append(due_time())
+        await asyncio.sleep(5)
+        if len(self.times) < 3:
+            raise ConnectionError("the mail server is down")
+
+
+def cluster_of(nodes, times=()):
+    cluster = MemoryCluster(nodes, actors=[Account])
+    cluster.register(Cashier, times=times)
+    return cluster
+
+
+@pytest.fixture
+def times():
+    return []
+
+
+@pytest.fixture
+def cluster(times):
+    return cluster_of(1, times)
+
+
+async def crash(cluster, method, *, every="", after=2.0, downtime=0):
+    await cluster.actor(Cashier, "a").plan(method, every)
+    await asyncio.sleep(after)
+    cluster.kill("n1")
+    await asyncio.sleep(downtime)
+    cluster.restart("n1")
+    await asyncio.sleep(60)
+    return await outcome(cluster, "a")
+
+
+async def outcome(cluster, key):
+    return await cluster.actor(Account, key).lines(), await cluster.actor(Cashier, key).states()
+
+
+@pytest.mark.parametrize(
+    ("method", "downtime", "expected"),
+    [
+        ("call", 0, ([1, 2], [])),
+        ("call", HOUR, ([1], ["parked"])),
+        ("read", HOUR, ([2], [])),
+        ("transact_first", 0, ([1], ["parked"])),
+        ("transact_first", HOUR, ([1], ["parked"])),
+        ("transact_slowly", 0, ([1, 2], [])),
+        ("transact_with_ids", HOUR, ([1, 2], [])),
+    ],
+)
+@virtual_time
+async def test_a_method_runs_again_unless_that_could_repeat_a_change(cluster, method, downtime, expected):
+    assert await crash(cluster, method, downtime=downtime) == expected
+
+
+@pytest.mark.parametrize("after", [0.1 + step * 0.0007 for step in range(20)])
+@virtual_time
+async def test_a_method_that_only_transacts_is_never_parked(cluster, after):
+    assert await crash(cluster, "only_transact", after=after) == ([1], [])
+
+
+@virtual_time
+async def test_a_repeating_call_that_is_cut_off_after_its_transaction_waits_for_its_next_time(cluster):
+    assert await crash(cluster, "transact_first", every="10m") == ([1], ["waits"])
+    await asyncio.sleep(600)
+    assert await outcome(cluster, "a") == ([1, 1, 2], [""])
+
+
+@pytest.fixture
+def three():
+    return cluster_of(3)
+
+
+@pytest.mark.parametrize("victim", ["n1", "n2"])
+@virtual_time
+async def test_the_calls_count_once_whichever_node_crashes(three, victim):
+    keys = [f"k{number}" for number in range(6)]
+    for key in keys:
+        await three.actor(Cashier, key).plan("call")
+    await asyncio.sleep(2)
+    three.restart(victim)
+    await asyncio.sleep(60)
+    assert [await outcome(three, key) for key in keys] == [([1, 2], [])] * len(keys)
+
+
+@virtual_time
+async def test_a_scheduled_calls_due_time_outlasts_a_crash_and_a_retry(cluster, times):
+    assert await crash(cluster, "note_time", every="10m") == ([], [""])
+    await asyncio.sleep(600)
+    assert [time - times[0] for time in times] == [timedelta(0)] * 3 + [timedelta(minutes=10)]
+
+
+@pytest.fixture
+def node():
+    return MemoryNode(actors=[Account])
+
+
+@pytest.mark.parametrize(("queue", "after"), [(None, None), (None, 20), (Queue("mail", concurrency=1), None)])
+@virtual_time
+async def test_a_jobs_due_time_outlasts_a_crash_and_a_retry(node, queue, after):
+    jobs, times = Jobs("shop"), Counter()
+
+    @jobs.job(retries=1, queue=queue)
+    async def settle() -> None:
+        times[due_time()] += 1
+        await asyncio.sleep(600)
+        if times.total() < 3:
+            raise ConnectionError("the mail server is down")
+
+    node.register(jobs)
+    run = await settle.using(after=after).launch()
+    await asyncio.sleep(100)
+    await node.restart()
+    await run.result()
+    assert list(times.values()) == [3]
+
+
+@virtual_time
+async def test_other_code_has_no_due_time(node):
+    jobs = Jobs("shop")
+
+    @jobs.job
+    async def ask() -> None:
+        with pytest.raises(InvocationFailed, match="works only in a scheduled method"):
+            await node.actor(Account, "a").due()
+
+    node.register(jobs)
+    await ask.run()
+    with pytest.raises(TypeError, match="works only in a scheduled method"):
+        due_time()
