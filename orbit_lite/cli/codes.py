@@ -254,9 +254,10 @@ CODES: dict[str, Explanation] = {
     "ORB-1410": Explanation(
         "IdempotencyKeyReused",
         "A request has the idempotency key or the id of an earlier one, but another function or other arguments.",
-        "Look for an argument that differs between two tries of a request, such as the time or a random id.",
+        "Look for an argument that differs between two tries of a request, such as the time or a random id. If a "
+        "method or job has run again after a crash, its first call may have taken effect.",
         "Give other work another key or id. To repeat a request, send the same arguments. A web handler answers with "
-        "status 422.",
+        "status 422. In code that runs again, pass `due_time()`, and give each call of a loop an idempotency key.",
     ),
     # ------------------------------------------------------------ data
     "ORB-1500": Explanation(

@@ -50,6 +50,8 @@ class Stop(NamedTuple):
     def read(cls, made_calls: Mapping[str, str]) -> Stop:
         """Return the stop in a row. An empty entry is a stop that was lifted."""
         text = made_calls.get(STOP, OLD_STOP if made_calls else "")
+        if text and not text.startswith(STOPPED):  # release 0.15.0 has saved it
+            return cls.final(text)
         found = _LOST_ATTEMPT.search(text)
         return cls(text) if found is None else cls(text[: found.start()], found[1], int(found[2]))
 
