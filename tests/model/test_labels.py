@@ -7,8 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, OrbitNode, actor
+from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, Int32Key, NoKey
-from orbit_lite.model.labels import actor_label, text_label
+from orbit_lite.model.labels import actor_from_label, actor_label, text_from_label, text_label
 
 
 @pytest.mark.parametrize(
@@ -33,6 +34,7 @@ from orbit_lite.model.labels import actor_label, text_label
 )
 def test_a_key_has_quotes_only_where_it_could_pass_for_another(key, label):
     assert actor_label(AddressableReference.of("Order", key)) == f"Order:{label}"
+    assert actor_from_label(f"Order:{label}") == AddressableReference.of("Order", key)
 
 
 @given(st.text() | st.text('" \\a\u200b'))
@@ -40,6 +42,15 @@ def test_a_label_is_visible_and_reads_back_as_its_text(text):
     label = text_label(text)
     assert label.isprintable()
     assert (json.loads(label) if label.startswith('"') else label) == text
+    assert text_from_label(label) == text
+
+
+@pytest.mark.parametrize(
+    "text", ["Order", 'Order:"a', 'Order:"a" b', r'Order:"\ud800"', f"Order:{2**63}", f"Order:{2**31} (int32)"]
+)
+def test_what_is_no_label_is_refused(text):
+    with pytest.raises(ParseError):
+        actor_from_label(text)
 
 
 @actor("Fragile")

@@ -6,8 +6,6 @@ find it by its due time. A flag is only a hint: the run's row has the true statu
 A run may lack its flag: release 0.2.0 did not flag failed runs, and an operator may remove any scheduled call. So one
 record of the cluster, the *verdict*, says whether all runs have their flags. `listing` trusts the flags only then, and
 otherwise adds the missing flags. Code that may leave a run without its flag must call `distrust_flags` afterwards.
-
-After "Retry parked calls" on the admin page, a paused run is not listed until the retry has reached its actor.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from orbit_lite._base.text import duration, moment
 from orbit_lite.actors.values.arguments import split_stamps
 from orbit_lite.cli.asking import ask, asks_node, names_actor, unknown_types
 from orbit_lite.cli.data import repair as _repair
+from orbit_lite.cli.data import scheduled as _scheduled
 from orbit_lite.cli.data import transfer as _transfer
 from orbit_lite.cli.keys import WithDashes
 from orbit_lite.cli.options import WholeNumber, run
@@ -325,11 +326,11 @@ def _report_document(actor: AddressableReference, report: ActorReport) -> Json:
 
 
 def _next_time(recorded: RecordedCall) -> str:
-    from orbit_lite.node.admin.status.purposes import next_time_of
+    from orbit_lite.node.admin.status.purposes import is_parked, next_time_of
 
     next_time = next_time_of(recorded)
     if next_time is None:
-        return "parked"
+        return "parked" if is_parked(recorded) else "paused"
     return moment(next_time) if next_time else ""
 
 
@@ -348,26 +349,12 @@ def _call_document(recorded: RecordedCall) -> Json:
     }
 
 
-# ---------------------------------------------------------------- scheduled calls
-
-
-@actors.command(cls=WithDashes, short_help="Retry a scheduled call now.")
-@names_actor("name")
-@asks_node
-def retry(*, actor: AddressableReference, name: str, node: Remote, as_json: bool) -> None:
-    """Retry the scheduled call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
-    ask(node, lambda its: its.admin.change_call(actor, name, cancel=False))
-    print_result({"retried": name}, f"{quote(name)} is tried now", as_json=as_json)
-
-
-@actors.command(cls=WithDashes, short_help="Cancel a scheduled call.")
-@names_actor("name")
-@asks_node
-def cancel(*, actor: AddressableReference, name: str, node: Remote, as_json: bool) -> None:
-    """Cancel the scheduled call NAME of the actor TYPE:KEY, including all repetitions."""
-    ask(node, lambda its: its.admin.change_call(actor, name, cancel=True))
-    print_result({"cancelled": name}, f"{quote(name)} is cancelled", as_json=as_json)
-
-
-for _command in (_transfer.export, _transfer.import_, _transfer.audit, *_repair.COMMANDS):
+for _command in (
+    _scheduled.retry,
+    _scheduled.cancel,
+    _transfer.export,
+    _transfer.import_,
+    _transfer.audit,
+    *_repair.COMMANDS,
+):
     actors.add_command(_command)

@@ -23,6 +23,7 @@ from orbit_lite.node.admin.status.activity import ActivityService, NodeActivity
 from orbit_lite.node.admin.status.chronicle import Standing, short_name, state_of
 from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember
 from orbit_lite.node.admin.status.polling import ClusterWatch
+from orbit_lite.node.admin.status.purposes import is_parked
 from orbit_lite.node.admin.status.readiness import Verdict, cause_of
 from orbit_lite.node.admin.status.recent import Recent
 from orbit_lite.node.admin.status.recorder import Recorder
@@ -154,6 +155,8 @@ class Visibility:
         If the node has certificates, `token` must be an operator's token.
         """
         takes_tokens = self._node.protection.guard is not None
+        if takes_tokens and not token:
+            raise AuthenticationError("sign in to see runs: that needs the token of an operator")
         if takes_tokens:
             self._node.protection.operator(token)
         return json.dumps(await self._run_pages.show(request, is_operator=takes_tokens))
@@ -236,23 +239,28 @@ class Visibility:
             return state  # the rest is on its disk, which may have failed
         calls = []
         schedules = []
+        paused, failed = self._runs.counts()
+        recorded, parked = self._records.count_recorded()  # with PostgreSQL, these may be minutes old
+        parked -= paused  # the store counts a paused run as a parked call
         with suppress(OrbitError, TimeoutError):  # the page must keep working and show that the database is down
             async with asyncio.timeout(_PATIENCE):
                 calls = await self._records.recorded(_MOST_RECORDED)
+                if len(calls) < _MOST_RECORDED:
+                    recorded = len(calls)
+                if len(calls) < _MOST_RECORDED or calls[-1][1].at is not None:  # all parked calls were read
+                    parked = sum(is_parked(call) for _, call in calls)
                 schedules = await self._records._schedules(_MOST_RECORDED)
                 state = replace(state, queues=await self._runs.queues())
-        recorded, parked = self._records.count_recorded()
-        paused, failed = self._runs.counts()
         return replace(
             state,
             voters=frozenset(node.consensus.status().configuration.voters) if has_log else None,
             leader=node.consensus.get_leader() if has_log else None,
             term=node.consensus.get_current_term() if has_log else 0,
             transactions=[view for view in node.two_phase.views() if view.is_in_doubt] if has_log else (),
-            recorded=[(str(actor), call) for actor, call in calls],
+            recorded=calls,
             recorded_count=recorded,
-            schedules=[(str(actor), call) for actor, call in schedules],
-            parked_count=parked,
+            schedules=schedules,
+            parked_count=max(0, parked),
             paused_runs=paused,
             failed_runs=failed,
         )

@@ -148,6 +148,24 @@ async def test_the_admin_page_retries_parked_calls_and_no_others(world: World) -
     assert await world.soon() == ["remind"]
 
 
+async def test_many_paused_runs_hide_no_parked_call_and_use_up_no_retry(world: World) -> None:
+    def fail() -> None:
+        raise InvocationFailed.because("no")
+
+    world.answer = fail
+    records = RecordsAdministration(world.journal, world.machine)
+    await world.commit(
+        *(LaterCall(f"workflow {run}", ALICE, "$workflow", f'["resume","{run}"]', 0) for run in range(9))
+    )
+    assert await world.soon() == []
+    assert await records.parked(2) == []
+    await world.commit(*(later(name, world.now) for name in "abc"))
+    for _ in range(ATTEMPTS):
+        await world.at(world.now + DAY)
+    assert await records.retry_parked(2) == 2
+    assert await world.soon() == ["a", "b"]
+
+
 async def test_an_operator_cancels_a_call_with_its_repetitions(world: World) -> None:
     operator = RecordsAdministration(world.journal, world.machine)
     await world.commit(later("tick", world.now + 10, every="60s"), later("once", world.now + DAY))

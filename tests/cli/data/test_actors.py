@@ -133,6 +133,8 @@ def test_transactions_are_listed(orbit: Orbit, bank: str) -> None:
     [
         (["actors", "list", "--saved"], "--saved needs --type"),
         (["actors", "list", "--prefix", "a"], "--prefix needs --saved"),
+        (["actors", "retry"], "name one call as TYPE KEY NAME, or all"),
+        (["actors", "retry", "--parked", "A", "b", "c"], "name one call as TYPE KEY NAME, or all"),
         (["actors", "shwo", "A", "b"], "No such command 'shwo'"),
         (["tx", "resolve", "t", "--abort"], "Missing option '--reason'"),
         (["tx", "resolve", "t", "--reason", "x"], "say --commit or --abort"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -63,8 +64,9 @@ _PAGE = 100
 #: Bytes of tracebacks after which an answer takes no more steps.
 _MAX_TRACEBACK_BYTES = 1 << 20
 _MOST_COUNTED = 10_000
-#: Milliseconds for which metrics and the admin page reuse the counts of paused and failed runs.
-_RECOUNT = 15_000
+#: The counts of paused and failed runs are reused for so many times as long as counting took, up to so many seconds.
+_REST = 20
+_LONGEST_REST = 15.0
 #: Seconds that a list waits for the node of a running run.
 _STATUS_TIMEOUT = 0.5
 
@@ -99,7 +101,7 @@ class Runs(lite.RunsBase):
         self._allow = allow
         self._hosted_types = hosted_types
         self._paused = self._failed = 0
-        self._counted_for: object = None
+        self._next_count = 0.0  # by the loop's clock
         self._tasks = Tasks()
         self._queues: Sequence[dict[str, Any]] = ()
         self._is_listing = False
@@ -320,22 +322,23 @@ class Runs(lite.RunsBase):
     def counts(self) -> tuple[int, int]:
         """Return the cached numbers of paused and of failed runs.
 
-        If the numbers may be outdated, this also starts a new count in the background, whose result a later call
+        Unless the last count is too recent, this also starts a new one in the background, whose result a later call
         returns. A node on which nobody calls this method does no such counting.
         """
+        loop = running_loop()  # a thread without one gets the last count
+        if loop is not None and loop.time() >= self._next_count:
+            self._next_count = math.inf
+            self._tasks.spawn(self._recount(), "count paused and failed runs")
+        return self._paused, self._failed
 
-        async def count() -> None:
+    async def _recount(self) -> None:
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
             with suppress(OrbitError):
                 await self._count()
-                self._counted_for = situation
-
-        calls, parked = self._kept.count_recorded()
-        situation = parked, self._failed or calls, self._records.now() // _RECOUNT
-        if calls and situation != self._counted_for and not self._tasks.running:
-            with suppress(RuntimeError):  # a thread without an event loop gets the last count
-                asyncio.get_running_loop()
-                self._tasks.spawn(count(), "count paused and failed runs")
-        return min(self._paused, parked), min(self._failed, calls)
+        finally:
+            self._next_count = loop.time() + min(_REST * (loop.time() - began), _LONGEST_REST)
 
     def _samples(self) -> Iterator[Sample]:
         yield from map(Sample, ("orbit_workflow_runs_paused", "orbit_workflow_runs_failed"), self.counts())

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from decimal import Decimal
 from functools import partial
 
@@ -21,14 +21,14 @@ from orbit_lite.converters.json_text import load_json
 from orbit_lite.errors import ClusterError, ConversionError, Executed, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, NodeId, RecordedCall
 from orbit_lite.model.actor_text import actor_from_text, actor_to_text
-from orbit_lite.model.labels import actor_label
+from orbit_lite.model.labels import actor_from_label, actor_label, text_label
 from orbit_lite.model.messages import is_internal
 from orbit_lite.model.rows import ScanRows
 from orbit_lite.node.admin.data.editor import Editor
-from orbit_lite.node.admin.data.records import RecordsAdministration
+from orbit_lite.node.admin.data.records import OWN_TYPES, RecordsAdministration
 from orbit_lite.node.admin.node import Node
 from orbit_lite.node.admin.status.administration import Administration
-from orbit_lite.node.admin.status.purposes import next_time_of, purpose_of
+from orbit_lite.node.admin.status.purposes import is_parked, next_time_of, purpose_of
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.services.callers import check_invocation
@@ -59,14 +59,19 @@ async def perform(node: Node, records: RecordsAdministration, operator: str, req
         case {"do": "lead", "node": name}:
             await _transfer_leadership(node, NodeId.parse(name))
             outcome = f"{quote(name)} leads now."
+        case {"do": "retry-call", "actor": address, "name": name}:
+            actor = actor_from_text(address)
+            call = f"the call {quote(text_label(name))} of {_name(actor)}"
+            if not await records.retry(actor, name, only_parked=True):
+                raise ClusterError(f"{call} is not parked")
+            outcome = f"You have retried {call}."
         case {"do": "retry"}:
-            parked = [(actor, one.call.name) for actor, one in await records.recorded(_MOST_RETRIED) if one.at is None]
-            for actor, name in dict.fromkeys(parked):
-                await records.retry(actor, name, only_parked=True)
-            more = " More may be parked: retry again." if len(parked) == _MOST_RETRIED else ""
-            outcome = f"Parked calls retried: {len(parked)}.{more}"
+            retried = await records.retry_parked(_MOST_RETRIED)
+            more = " More may be parked: retry again." if retried == _MOST_RETRIED else ""
+            outcome = f"Parked calls retried: {retried}.{more}"
         case _:
-            raise ParseError("expected do=sign-in, lead, retry, retry-run, resume-run or cancel-run, with their fields")
+            actions = "sign-in, lead, retry, retry-call, retry-run, resume-run, cancel-run or resume-queue"
+            raise ParseError(f"expected do={actions}, with their fields")
     _log.info("operator %s on the admin page: %s", quote(operator), outcome)
     return outcome
 
@@ -116,9 +121,28 @@ class Browsing:
         raise ParseError("expected do=types, find, show, rows or call, with their fields")
 
     async def _find(self, actor_type: str, prefix: str, after: AddressableReference | None) -> _Document:
+        """Return a page of the actors whose key begins with `prefix`, after those that have it as their label."""
+        labelled = await self._labelled([prefix, f"{actor_type}:{prefix}"])
         found = await self._records.find(actor_type, prefix, _PAGE + 1, after)
-        items = [{"address": actor_to_text(actor), "name": _name(actor)} for actor in found[:_PAGE]]
-        return {"items": items, "cursor": items[-1]["address"] if len(found) > _PAGE else ""}
+        others = [actor for actor in found[:_PAGE] if actor not in labelled]
+        shown = [*labelled, *others] if after is None else others
+        return {
+            "items": [{"address": actor_to_text(actor), "name": _name(actor)} for actor in shown],
+            "cursor": actor_to_text(found[_PAGE - 1]) if len(found) > _PAGE else "",
+        }
+
+    async def _labelled(self, labels: list[str]) -> list[AddressableReference]:
+        """Return the saved actors that have these labels. Skip the texts that are no label."""
+        actors = []
+        for label in labels:
+            with suppress(ParseError):
+                actors.append(actor_from_label(label))
+        saved = []
+        for actor in actors:
+            _, _, state = await self._records.record(actor) or (0, 0, None)
+            if state is not None and actor.addressable_type not in OWN_TYPES:
+                saved.append(actor)
+        return saved
 
     async def _show(self, actor: AddressableReference) -> _Document:
         report = await Administration(self._node, self._records).actor(actor)
@@ -201,6 +225,7 @@ def _scheduled(recorded: RecordedCall) -> _Document:
         "name": call.name,
         "call": f"{_name(call.target)} {action}",
         "at": next_time_of(recorded),
+        "is_parked": is_parked(recorded),
         "every": call.every,
         "attempts": recorded.attempts,
         "problem": recorded.problem,

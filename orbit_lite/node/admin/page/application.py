@@ -43,8 +43,8 @@ _COMMON = {
     "x-content-type-options": "nosniff",
 }
 _SCRIPTS = (
-    *("charts.js", "view.js", "clicks.js", "actions.js", "actors.js"),
-    *("runs.js", "commands.js", "timeline.js", "run.js"),
+    *("charts.js", "view.js", "clicks.js", "actions.js", "commands.js", "repairs.js"),
+    *("actors.js", "runs.js", "timeline.js", "run.js"),
     *("live.js", "routes.js"),  # these begin to ask the node, so they come last
 )
 
@@ -161,7 +161,7 @@ def _is_local(scope: Mapping[str, Any]) -> bool:
 
 
 def _token(headers: Mapping[str, str]) -> str:
-    return headers.get("authorization", "").removeprefix("Bearer ")
+    return headers.get("authorization", "").removeprefix("Bearer").lstrip()
 
 
 def _health(problems: Sequence[str], word: str, warnings: Sequence[str], *, is_verbose: bool) -> _Answer:

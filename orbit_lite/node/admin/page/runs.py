@@ -1,4 +1,4 @@
-"""The runs of workflows on the admin page: lists, one run with its steps, and retry, resume and cancel.
+"""The runs of workflows on the admin page: lists, one run with its steps, and their repairs.
 
 Inputs, results and tracebacks hold the users' data, so like the states of actors they are only for operators. Values go
 to the page as text, since JavaScript would round large integers.
@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections.abc import Mapping
 
+from orbit_lite.actors.queues.listing import is_paused
 from orbit_lite.actors.runs.reading import saved_run
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.runs.states import ENDED, RunState
@@ -17,17 +18,18 @@ from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.errors import ClusterError, ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Identity
 from orbit_lite.model.actor_text import actor_from_text, actor_to_text
-from orbit_lite.model.labels import actor_label, text_label
+from orbit_lite.model.labels import actor_from_label, actor_label, text_from_label, text_label
 from orbit_lite.model.records import Records
 from orbit_lite.node.admin.data.runs import Runs, run_document, step_document
 from orbit_lite.node.admin.page.actions import as_operator, indented
 from orbit_proto.orbit import lite
 
-#: The values of `do` that change a run, each with what the operator reads afterwards.
+#: The values of `do` that change a run or its queue, each with what the operator reads afterwards.
 RUN_ACTIONS = {
     "retry-run": "You have retried the run.",
     "resume-run": "You have resumed the run.",
     "cancel-run": "You have cancelled the run. Its `finally` blocks run before it ends.",
+    "resume-queue": "You have resumed the queue.",
 }
 #: Runs in one answer.
 _MAX_RUNS = 20
@@ -41,6 +43,7 @@ _MAX_RUN_VALUE = 20_000
 _MAX_STEP_VALUE = 2_000
 
 _Document = dict[str, object]
+_NO_RUNS: _Document = {"runs": [], "cursor": ""}
 
 
 class RunPages:
@@ -55,11 +58,20 @@ class RunPages:
         if "id" in request:
             actor = actor_from_text(request.get("actor", ""))
             return await self._run(actor, request["id"], request.get("before", ""), is_operator=is_operator)
+        return await self._list(request)
+
+    async def _list(self, request: Mapping[str, str]) -> _Document:
+        """Return a page of the runs of a type and status, of an id, or of the label of an id or of an actor."""
+        try:
+            run_id = text_from_label(request["id_label"]) if "id_label" in request else request.get("find", "")
+            actor = actor_from_label(request["actor_label"]) if "actor_label" in request else None
+        except ParseError:  # the visitor has typed something else
+            return _NO_RUNS
+        if "id_label" in request and not run_id:  # the empty id would find all runs
+            return _NO_RUNS
+        actor_type = request.get("type", "") if actor is None else actor.addressable_type
         statuses = request.get("status", "").split()
-        cursor = request.get("after", "")
-        page = await self._runs.list(
-            request.get("type", ""), None, statuses, _MAX_RUNS, cursor, run_id=request.get("find", "")
-        )
+        page = await self._runs.list(actor_type, actor, statuses, _MAX_RUNS, request.get("after", ""), run_id=run_id)
         return {"runs": [_run_document(run) for run in page.runs], "cursor": page.cursor}
 
     async def _run(self, actor: AddressableReference, run_id: str, before: str, *, is_operator: bool) -> _Document:
@@ -76,6 +88,7 @@ class RunPages:
             "began_ms": row.began or row.created,
             "retried_ms": row.retried or None,
             "parents": [_link(parent.actor, parent.run) for parent in row.parents],
+            "queue": await self._queue(row),
             "actions": _actions(row),
             "steps": [_step_document(step, is_operator=is_operator) for step in answer.steps],
             "has_earlier_steps": bool(answer.earlier),
@@ -88,6 +101,12 @@ class RunPages:
             document["result"] = _value_text(answer.result, _MAX_RUN_VALUE)
             document["traceback"] = answer.traceback
         return document
+
+    async def _queue(self, run: RunRow) -> _Document | None:
+        """Describe the queue in which a run waits for a slot, or return None if it does not."""
+        if run.status is not RunState.QUEUED or run.ticket is None:
+            return None
+        return {"name": run.ticket.queue, "is_paused": await is_paused(self._records, run.ticket.queue)}
 
     async def _with_steps(self, actor: AddressableReference, run_id: str, end: bytes) -> lite.GetRunResponse:
         """Return a workflow run with one page of its steps: the latest steps that come before the cursor `end`.
@@ -105,8 +124,12 @@ class RunPages:
         return answer
 
     async def change(self, operator: Identity, request: Mapping[str, str]) -> str:
-        """Retry, resume or cancel a run as the command line would, and describe the outcome. Raises OrbitError."""
+        """Carry out one of `RUN_ACTIONS` as the command line would, and describe the outcome. Raises OrbitError."""
         action = request["do"]
+        if action == "resume-queue":
+            with as_operator(operator, "/orbit.lite.Runs/ChangeQueue"):
+                await self._runs.change_queue(lite.ChangeQueueRequest(request.get("queue", ""), pause=False))
+            return RUN_ACTIONS[action]
         actor = AddressableReferenceConverter.to_proto(actor_from_text(request.get("actor", "")))
         run_id = request.get("id", "")
         if action == "retry-run":

@@ -11,13 +11,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.model import Json, NodeId, NodeInfo, NodeView, RecordedCall, TransactionView
+from orbit_lite.model import AddressableReference, Json, NodeId, NodeInfo, NodeView, RecordedCall, TransactionView
+from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.labels import actor_label
 from orbit_lite.model.shards import read_ports
 from orbit_lite.node.admin.status.activity import NodeActivity
 from orbit_lite.node.admin.status.chronicle import LONGEST_NAME, Event, short_name, state_of
 from orbit_lite.node.admin.status.diagnosis import Stall
-from orbit_lite.node.admin.status.purposes import is_schedule, is_waiting_work, next_time_of, purpose_of
+from orbit_lite.node.admin.status.purposes import is_parked, is_schedule, is_waiting_work, next_time_of, purpose_of
 from orbit_lite.node.admin.status.readiness import cause_of
 from orbit_lite.node.admin.status.seconds import (
     KEPT_SECONDS,
@@ -38,6 +39,8 @@ _MAX_SCHEDULES = 20
 _MOST_ERRORS = 5
 _MOST_EVENTS = 50
 _LONGEST_PROBLEM = 300
+#: Characters of an actor's and a call's name, up to which an overview has them for the call's retry.
+_LONGEST_RETRY = 2_000
 #: Seconds for which a node's last figures of methods count, after it has stopped answering.
 _MINUTE = 60
 #: Stands for a key, an id or an error's text in a redacted overview.
@@ -92,9 +95,9 @@ class ClusterState:
     leader: NodeId | None = None
     term: int = 0
     transactions: Sequence[TransactionView] = ()
-    recorded: Sequence[tuple[str, RecordedCall]] = ()
+    recorded: Sequence[tuple[AddressableReference, RecordedCall]] = ()
     recorded_count: int = 0
-    schedules: Sequence[tuple[str, RecordedCall]] = ()
+    schedules: Sequence[tuple[AddressableReference, RecordedCall]] = ()
     parked_count: int = 0
     paused_runs: int = 0
     failed_runs: int = 0
@@ -116,6 +119,7 @@ def overview(state: ClusterState, *, is_redacted: bool = False) -> dict[str, Jso
     answers = [member.activity for member in everybody if member.activity and member.heard > state.now - _MINUTE]
     waiting = [(actor, call) for actor, call in state.recorded if is_waiting_work(call)]
     calls = [(actor, recorded) for actor, recorded in waiting if not is_schedule(recorded.call)]
+    calls.sort(key=lambda scheduled: not is_parked(scheduled[1]))
     schedules = sorted(state.schedules, key=lambda schedule: next_time_of(schedule[1]) or 0)
     shown = (*calls[:_MOST_ROWS], *schedules[:_MAX_SCHEDULES])
     return {
@@ -147,6 +151,8 @@ def _node(member: WatchedMember, state: ClusterState, span: range, is_redacted: 
     view, activity = member.view, member.activity
     condition = "down" if member.is_silent else state_of(view)
     problems = () if activity is None or member.is_silent else activity.problems
+    if condition == "down" and problems and not member.missed:
+        condition = "not ready"  # it answers, but without a majority the directory cannot learn that
     if is_redacted:
         problems = tuple(map(cause_of, problems))
     if stalls := [one for one in state.stalls if not one.has_ended and one.node_id == str(view.node.id)]:
@@ -295,17 +301,18 @@ def _transaction(view: TransactionView, is_redacted: bool) -> Json:
     }
 
 
-def _recorded(actor: str, recorded: RecordedCall, is_redacted: bool) -> Json:
+def _recorded(actor: AddressableReference, recorded: RecordedCall, is_redacted: bool) -> Json:
     call = recorded.call
     next_time = next_time_of(recorded)
+    caller = str(actor)
     target = actor_label(call.target)
     problem = recorded.problem
     if is_redacted:
-        actor = f"{actor.partition(':')[0]}:{_HIDDEN}"
+        caller = f"{actor.addressable_type}:{_HIDDEN}"
         target = f"{call.target.addressable_type}:{_HIDDEN}"
         problem = problem and _HIDDEN
     return {
-        "actor": quote(actor, LONGEST_NAME),
+        "actor": quote(caller, LONGEST_NAME),
         "target": quote(target, LONGEST_NAME),
         "method": quote(call.method, LONGEST_NAME),
         "purpose": purpose_of(call),
@@ -313,4 +320,14 @@ def _recorded(actor: str, recorded: RecordedCall, is_redacted: bool) -> Json:
         "every": quote(call.every, LONGEST_NAME),
         "attempts": recorded.attempts,
         "problem": quote(problem, _LONGEST_PROBLEM),
+        "retry": None if is_redacted else _retry(actor, recorded),
     }
+
+
+def _retry(actor: AddressableReference, recorded: RecordedCall) -> Json:
+    """Return the exact names that the retry of a parked call needs, or None for any other call."""
+    address = actor_to_text(actor)
+    name = recorded.call.name
+    if not is_parked(recorded) or len(address) + len(name) > _LONGEST_RETRY:
+        return None
+    return {"actor": address, "name": name}

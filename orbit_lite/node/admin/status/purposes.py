@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 
+from orbit_lite.actors.runs.failure_flags import is_failure_flag
 from orbit_lite.actors.workflows.actions import operation_in
 from orbit_lite.errors import quote
 from orbit_lite.model import LaterCall, RecordedCall
@@ -60,6 +61,14 @@ def next_time_of(scheduled: RecordedCall) -> int | None:
     if call.due == FAILED_RUN_DUE:
         return int(json.loads(call.arguments)[2])
     return 0 if _is_waiting_flag(call) or scheduled.at in RUNNING_RUN_DUES else scheduled.at
+
+
+def is_parked(scheduled: RecordedCall) -> bool:
+    """Return whether a call has failed, and waits for an operator's retry.
+
+    The call that stands for a paused run has no next attempt either, but is no such call.
+    """
+    return scheduled.at is None and not is_failure_flag(scheduled.call)
 
 
 def is_schedule(call: LaterCall) -> bool:

@@ -17,7 +17,7 @@ async def visit(visitor):
         await visitor.sees("#headline", "The node works.")
         await visitor.sees("#methods", "Account.credit")
         await visitor.click("#operate summary")
-        await visitor.sees("#outcome", "SSH tunnel")
+        await visitor.sees("#operate", "nobody can sign in")
         assert not await visitor.run("token.checkVisibility()")
         await visitor.click("#to-runs")
         await visitor.sees("#runs-note", "only on localhost")

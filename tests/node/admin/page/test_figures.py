@@ -206,6 +206,22 @@ async def test_on_postgresql_a_killed_nodes_calls_stay_and_a_frozen_node_is_lost
         assert await visitor.texts("#live span") == ["live"]
 
 
+async def test_without_a_majority_the_headline_names_the_dead_nodes(visitor, tmp_path):
+    async with AsyncExitStack() as stack:
+        own = await stack.enter_async_context(OrbitNode(node_id="a", port=0, http_port=0, data_dir=tmp_path / "a"))
+        victims = [NodeProcess(name, tmp_path, "--http-port", "off", "--join", own.url) for name in "bc"]
+        for node in victims:
+            stack.push_async_callback(node.kill)
+            await node.start()
+        while len(own.consensus.status().configuration.voters) < 3:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        await visitor.open(own.http_url)
+        await visitor.sees("#headline", "All 3 nodes work.")
+        for node in victims:
+            await node.kill()
+        await visitor.sees("h1", "Nobody leads the cluster. b is down, c is down. Nothing can be saved.")
+
+
 def test_a_visitor_from_another_machine_sees_figures_and_notices_a_pulled_cable():
     if (reason := why_not()) is not None:
         pytest.skip(reason)

@@ -255,7 +255,7 @@ async def test_a_revoked_token_closes_all_that_it_has_opened(visitor, node, toke
     await find_actors(visitor)
     await prepare_call(visitor, "a", "deposit", "1")
     operator = tokens.pop("operator")
-    await visitor.click("#call button")
+    await visitor.run("call.requestSubmit()")
     await visitor.sees("#outcome.refused", "Sign in again")
     assert not await visitor.run("browse.checkVisibility()")
     assert await node.actor(Till, "a").deposit(0) == 4711
@@ -269,6 +269,52 @@ async def test_a_revoked_token_closes_all_that_it_has_opened(visitor, node, toke
     tokens["new"] = operator
     await sign_in(visitor, "new")
     await visitor.sees("#run-traceback", "ConnectionError")
+
+
+#: All that the page holds, also in hidden parts and in forms.
+EVERYTHING = "document.title + main.outerHTML + [...document.querySelectorAll('input')].map(field => field.value)"
+
+
+@pytest.mark.parametrize("is_revoked", [True, False], ids=["revoked", "signed out"])
+async def test_nothing_of_an_operator_remains_for_the_next(visitor, node, tokens, is_revoked):
+    tokens["bob"] = Identity("default", "bob", frozenset({Role.OPERATOR}))
+    await node.actor(Till, "secret").deposit(4700)
+    await node.launch(node.actor(Till, "secret").rest)
+    await open_failed_run(visitor, node)
+    await visitor.sees("#run-traceback", "ConnectionError")
+    await visitor.click("#to-cluster")
+    await find_actors(visitor, "secret")
+    await prepare_call(visitor, "secret", "deposit", "11")
+    await visitor.click("#call button")
+    await visitor.sees("#result", "4711")
+    await visitor.sees("#waiting", "Till:secret")
+    await visitor.click("#pause")
+    private = ("4711", "deposit(11)", "in book", "as ann")
+    secrets = (*private, "secret", "parcel", "ConnectionError")  # each operator sees these in the overview
+    assert [text for text in secrets if text not in await visitor.run(EVERYTHING)] == []
+
+    if is_revoked:
+        del tokens["operator"]
+        await visitor.sees("#outcome.refused", "Sign in again")
+    else:
+        await visitor.click("#sign-out")
+        await visitor.sees("#outcome", "You have signed out.")
+    assert [text for text in secrets if text in await visitor.run(EVERYTHING)] == []
+    await visitor.sees("#waiting", "Till:…")
+    assert not await visitor.run("document.querySelector('#sign-out').checkVisibility()")
+
+    await sign_in(visitor, "bob")
+    await visitor.sees("#waiting", "Till:secret")
+    await visitor.sees("#actor-type", "Till")
+    assert [text for text in private if text in await visitor.run(EVERYTHING)] == []
+    assert not await visitor.run("document.querySelector('#last-call').checkVisibility()")
+
+
+async def test_runs_ask_a_visitor_without_a_token_to_sign_in(visitor):
+    await visitor.click("#to-runs")
+    await visitor.sees("#runs-note", "sign in to see runs")
+    await sign_in(visitor)
+    await visitor.sees("#runs-note", "no such run")
 
 
 def delay(monkeypatch, node, name, token):
@@ -326,12 +372,12 @@ async def test_the_next_sign_in_does_not_wait_for_a_call_of_the_revoked_token(vi
     await visitor.click("#call button")
     await outside.is_audited.wait()
     tokens["new"] = tokens.pop("operator")
-    await visitor.sees("#outcome.refused", "Sign in again")
+    await visitor.sees("#outcome.refused", "Sign in again. A request was still under way, and may have run.")
     await sign_in(visitor, "new")
     await visitor.sees("#outcome", "Signed in")
-    shown = await visitor.shown("#result")
+    shown = await visitor.texts("#result")
     outside.is_open.set()
-    assert shown == ["You were signed out before the node answered. The method may have run."]
+    assert shown == [""]
     assert not await visitor.run("call.querySelector('button').disabled")
 
 
@@ -349,3 +395,53 @@ async def test_a_search_forgives_blanks_unless_they_belong_to_the_name(visitor, 
         await visitor.click("#run-search button")
         await visitor.wait("run.checkVisibility()")
         await visitor.sees("#run-facts", label)
+
+
+async def test_a_search_finds_each_actor_by_its_label(visitor, node):
+    keys = [77, "77", Int32Key(77), "a  b", '"a  b"', "a\xa0b", "", NoKey(), "Till:77"]
+    for key in keys:
+        await node.actor(Till, key).deposit(1)
+    await sign_in(visitor)
+    await find_actors(visitor)
+    await visitor.wait(f"found.querySelectorAll('li').length === {len(keys)}")
+
+    async def first_found(typed):
+        await visitor.fill("#actor-key", typed)
+        await visitor.run("document.forms['actor-filter'].requestSubmit()")
+        await visitor.wait("!found.innerText.includes('Looking')")
+        labels = await visitor.shown("#found li button")
+        assert len(set(labels)) == len(labels)
+        return labels[0] if labels else await visitor.run("found.innerText.trim()")
+
+    for label in await visitor.shown("#found li button"):
+        assert await first_found(label) == await first_found(f" {label} ") == label
+        if label != "Till:Till:77":  # its key is another actor's label
+            assert await first_found(label.removeprefix("Till:")) == label
+    for typed in ("Till:78", '"b', r'"\ud800"', "Till:" + "9" * 30, ":"):
+        assert await first_found(typed) == "No saved actor has such a key."
+
+
+async def test_a_search_finds_a_run_by_the_label_of_its_id_or_of_its_actor(visitor, node):
+    for key, run_id in ((77, "a  b"), ("77", '"a  b"'), ("c", '"half'), ("d", "Till:c")):
+        await node.launch(node.actor(Till, key).rest, id=run_id)
+    await sign_in(visitor)
+    await visitor.sees("#outcome", "Signed in")
+    found = {
+        '"a  b"': "Till:77",
+        ' "a  b" ': "Till:77",
+        r'"\"a  b\""': 'Till:"77"',
+        '"half': "Till:c",
+        "Till:77": "Till:77",
+        'Till:"77"': 'Till:"77"',
+        "Till:c": "Till:d",
+    }
+    for typed in (*found, '""', "Till:78", ":"):
+        await visitor.run("location.hash = '#/runs'")
+        await visitor.wait("runs.checkVisibility() && runs.children.length === 4")
+        await visitor.fill("#run-id", typed)
+        await visitor.run("document.forms['run-search'].requestSubmit()")
+        if typed in found:
+            await visitor.sees("#run-title", "Till.rest")
+            assert (await visitor.texts("#run-facts dd"))[1] == found[typed]
+        else:
+            await visitor.sees("#runs-note", "no such run")

@@ -6,8 +6,6 @@ import asyncio
 import json
 import os
 import shutil
-import subprocess
-import sys
 from importlib import resources
 from urllib.parse import urlencode
 
@@ -20,7 +18,7 @@ from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Ro
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.security.signing.tools import can_sign
 from tests.browser import CHROMIUM, Browser
-from tests.node.admin.page.visitor import Visitor
+from tests.node.admin.page.visitor import Visitor, shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
 needs_tokens = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
@@ -81,12 +79,6 @@ async def words_of(visitor, purpose):
     purposes = await visitor.texts("#run-commands li > span")
     commands = await visitor.texts("#run-commands code")
     return await asyncio.to_thread(shell_words, commands[purposes.index(purpose)])
-
-
-def shell_words(command):
-    program = "import json, sys; print(json.dumps(sys.argv[1:]))"
-    shell = ["bash", "-c", f'"$0" -X utf8 -S -c "$1" {command}', sys.executable, program]
-    return json.loads(subprocess.run(shell, check=True, capture_output=True).stdout)
 
 
 @pytest.fixture(scope="module")
@@ -202,7 +194,7 @@ async def test_an_operator_sees_values_and_retries_resumes_and_cancels(visitor, 
         await node.actor(Order, "b").sign()
         await fail(node, ODD, ODD)
         await visitor.open(page_of(node, f"Order:s:{ODD}", ODD))
-        await visitor.sees("#run-note", "needs the token")
+        await visitor.sees("#run-note", "sign in to see runs")
         assert await visitor.texts("#run-commands li > span") == [
             "Input, result, traceback",
             *("Retry", "Resume", "Cancel"),

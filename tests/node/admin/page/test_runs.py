@@ -131,3 +131,19 @@ async def test_a_schedule_shows_its_next_time_however_many_calls_come_before_it(
     [schedule] = schedules
     assert schedule["purpose"] == "runs nightly on a schedule"
     assert began < schedule["at"] <= time.time() + 86_400
+
+
+@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+async def test_only_operators_repair_queues_and_calls_and_only_a_parked_call_is_retried(tmp_path):
+    settings = {"new_cluster": True, "secure": True, "authenticate": TOKENS.get}
+    async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Vault], **settings) as node:
+        await node.actor(Vault, "a").remind(1)
+        refusals = {
+            "the call 0 of Vault:a is not parked": {"do": "retry-call", "actor": "Vault:s:a", "name": "0"},
+            "there is no queue 'safes'": {"do": "resume-queue", "queue": "safes"},
+        }
+        for refusal, request in refusals.items():
+            assert [(await post(node, "/actions", request, token))[0] for token in ("", "client")] == [403, 403]
+            status, text = await post(node, "/actions", request, "operator")
+            assert (status, text[: len(refusal)]) == (409, refusal)
+        assert "unknown" not in (await post(node, "/actions", request))[1]

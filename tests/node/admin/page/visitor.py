@@ -2,10 +2,18 @@
 
 import asyncio
 import json
+import subprocess
+import sys
 import time
 
 #: Seconds for which a visitor waits for something to appear.
 PATIENCE = 90
+
+
+def shell_words(command):
+    program = "import json, sys; print(json.dumps(sys.argv[1:]))"
+    shell = ["bash", "-c", f'"$0" -X utf8 -S -c "$1" {command}', sys.executable, program]
+    return json.loads(subprocess.run(shell, check=True, capture_output=True).stdout)
 
 
 class Visitor:

@@ -81,7 +81,7 @@ def test_methods_that_fail_come_first_then_the_slowest() -> None:
 def test_names_that_a_stranger_chose_stay_short_and_in_one_line() -> None:
     actor = AddressableReference("Cart", Key.of("\u202eevil\n" * 1000))
     recorded = RecordedCall(LaterCall("reminder", actor, "remind", "[]", 5, "1 day"), None, 9, "x" * 10_000)
-    state = shown(member(ONE), recorded=[(str(actor), recorded)], recorded_count=1, events=[Event(NOW, "one leads")])
+    state = shown(member(ONE), recorded=[(actor, recorded)], recorded_count=1, events=[Event(NOW, "one leads")])
     row = state["recorded"][0]
     assert len(json.dumps(row)) < 1_000
     assert "\u202e" not in json.dumps(row, ensure_ascii=False)
@@ -91,7 +91,7 @@ def test_names_that_a_stranger_chose_stay_short_and_in_one_line() -> None:
 
 def deletion_of_a_run(attempts=0):
     call = LaterCall("workflow 7", AddressableReference.of("Order", "a"), "$workflow", '["expire","7"]', 5)
-    return "Order:a", RecordedCall(call, 5, attempts)
+    return call.target, RecordedCall(call, 5, attempts)
 
 
 def test_the_deletion_of_an_ended_run_counts_as_waiting_only_if_it_fails():
@@ -122,3 +122,19 @@ def test_the_calls_of_a_silent_or_former_member_count_for_a_minute():
         for state in (shown(member(ONE), aged), shown(member(ONE), former=[aged])):
             assert [row["calls"] for row in state["methods"]] == calls
             assert state["load"]["calls"][-1] == 8
+
+
+def test_a_member_that_answers_is_not_called_down():
+    """A node that restarts while there is no majority takes all others for unreachable."""
+    alive = member(TWO, problems=("no leader",))
+    alive.view = replace(alive.view, reachable=False)
+    assert shown(alive)["nodes"][0]["state"] == "not ready"
+    assert shown(replace(alive, missed=1))["nodes"][0]["state"] == "down"
+
+
+def test_parked_calls_come_before_paused_runs_and_only_they_can_be_retried():
+    actor = AddressableReference.of("Order", 7)
+    paused = RecordedCall(LaterCall("workflow 7", actor, "$workflow", '["resume","7"]', 0), None, 1)
+    parked = RecordedCall(LaterCall("bell", actor, "ring", "[]", 5), None, 9)
+    rows = shown(member(ONE), recorded=[(actor, paused)] * 20 + [(actor, parked)])["recorded"]
+    assert [row["retry"] for row in rows[:2]] == [{"actor": "Order:l:7", "name": "bell"}, None]

@@ -1,4 +1,4 @@
-// Writes the commands for a run, to be pasted into a POSIX shell, or on Windows into cmd.exe.
+// Writes commands, to be pasted into a POSIX shell, or on Windows into cmd.exe.
 
 const KEY_KINDS = { s: "string", i: "int32", l: "int64", n: "none" };
 /* Characters that a page cannot show, or that copying would change. */
@@ -22,19 +22,29 @@ function cmdWord(text) {
 /* Returns where commands reach a node. Without TLS, it takes them only through a loopback address. */
 const endpointOf = url => url.replace(/^http:\/\/(?!127\.|\[::1\]).*:/, "http://localhost:");
 
-/* Returns the words of `orbit-lite workflows VERB`, or null if no command line can name the run. */
-function commandWords(verb, address, id, endpoint, isWindows = navigator.platform.startsWith("Win")) {
-  const [, type, keyKind, key] = address.match(/^([^:]+):([siln]):(.*)$/s) ?? [];
-  if (!type || `${address}${id}`.includes("\0")) return null;
-  if (isWindows && `${address}${id}`.search(INVISIBLE) >= 0) return null;
-  const options = endpoint ? ["-e", endpoint] : [];
-  if (keyKind !== "s" || /^(-?\d+|-)$/.test(key)) options.push("--key-kind", KEY_KINDS[keyKind]);
-  const names = [type, keyKind === "n" ? "-" : key, id];
+/* Returns the words of `orbit-lite COMMAND NAME...`, or null if no command line can hold the names. */
+function commandLine(command, names, endpoint, isWindows = navigator.platform.startsWith("Win")) {
+  if (names.join("").includes("\0")) return null;
+  if (isWindows && names.join("").search(INVISIBLE) >= 0) return null;
+  const [group, verb, ...options] = command;
+  if (endpoint) options.unshift("-e", endpoint);
   if (names.some(name => /^-./s.test(name))) options.push("--");
-  return ["orbit-lite", "workflows", verb, ...options, ...names].map(isWindows ? cmdWord : shellWord);
+  return ["orbit-lite", group, verb, ...options, ...names].map(isWindows ? cmdWord : shellWord);
 }
 
-function commandRow([purpose, words]) {
+/* The same for a command that takes an actor's type and key, and then a name. */
+function actorCommand(command, address, name, endpoint, isWindows) {
+  const [, type, keyKind, key] = address.match(/^([^:]+):([siln]):(.*)$/s) ?? [];
+  if (!type) return null;
+  const options = keyKind !== "s" || /^(-?\d+|-)$/.test(key) ? ["--key-kind", KEY_KINDS[keyKind]] : [];
+  return commandLine([...command, ...options], [type, keyKind === "n" ? "-" : key, name], endpoint, isWindows);
+}
+
+/* The same for `orbit-lite workflows VERB`. */
+const commandWords = (verb, address, id, endpoint, isWindows) => actorCommand(["workflows", verb], address, id, endpoint, isWindows);
+
+/* Returns a command, and the button that copies it. */
+function commandParts(purpose, words) {
   const code = element("code");
   // Each word has its own direction, or two words in Hebrew would seem to swap places.
   code.append(...words.flatMap(word => [" ", element("span", "", word)]).slice(1));
@@ -50,5 +60,7 @@ function commandRow([purpose, words]) {
       copy.textContent = "Selected";
     }
   };
-  return entry(element("span", "soft", purpose), code, copy);
+  return [code, copy];
 }
+
+const commandRow = ([purpose, words]) => entry(element("span", "soft", purpose), ...commandParts(purpose, words));

@@ -30,11 +30,21 @@ let nextAttempt = null;
 
 function present() {
   show(latestState);
-  showActions(latestState);
+  showWaiting(latestState);
+  showRepairs(latestState);
   showCommands();
   $("redacted").hidden = !latestState.is_redacted;
   charts.forEach(chart => chart.show(latestState));
   $("main").setAttribute("aria-busy", "false");
+}
+
+/* Drops what only an operator may see. Neither true nor false, `is_redacted` lets the next state replace a paused one. */
+function forgetState() {
+  if (!latestState) return;
+  const nodes = latestState.nodes.map(node => ({ ...node, problems: ["…"] }));
+  latestState = { ...latestState, is_redacted: null, nodes, events: [], queues: [], recorded: [], transactions: [] };
+  present();
+  if (!isLive) lost(latestState);
 }
 
 function showLiveness() {
@@ -52,7 +62,7 @@ async function connect() {
   const { signal } = connection = new AbortController();
   for await (const state of statesOfCluster(signal)) {
     if (signal.aborted) return;
-    if (token && state.is_redacted) signOut();
+    if (token && state.is_redacted) return dropRevokedToken();
     const outdatesPause = !isLive || state.is_redacted !== latestState.is_redacted;
     latestState = state;
     isLive = true;

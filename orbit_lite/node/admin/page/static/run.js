@@ -5,8 +5,6 @@ const RUN_ACTIONS = { retry: "Retry", resume: "Resume", cancel: "Cancel" };
 /* Milliseconds between two looks at an open run, and at one that only an operator can change. */
 const OPEN_INTERVAL = 1000;
 const ENDED_INTERVAL = 3000;
-/* The wait is at least so many times as long as the last answer took, so that a long run does not keep the node busy. */
-const MIN_REST = 5;
 
 let wantedRun = null;  // the fields of the address; null on the other pages
 let shownRun = null;
@@ -29,6 +27,11 @@ function followRun(fields) {
   lookAtRun();
 }
 
+function forgetRun() {
+  shownRun = null;
+  for (const link of ["earlier-steps", "last-steps"]) $(link).removeAttribute("href");
+}
+
 async function lookAtRun() {
   clearTimeout(nextLook);
   if (!wantedRun) return;
@@ -47,8 +50,7 @@ async function lookAtRun() {
     if (isRefused || error.status === 400) return;
   }
   if (shownRun?.status === "completed") return;
-  const interval = shownRun && !shownRun.ended_ms ? OPEN_INTERVAL : ENDED_INTERVAL;
-  lookLater(Math.max(interval, Math.min(30000, MIN_REST * (performance.now() - began))));
+  lookLater(restAfter(began, shownRun && !shownRun.ended_ms ? OPEN_INTERVAL : ENDED_INTERVAL));
 }
 
 function lookLater(delay) {
@@ -90,6 +92,7 @@ function runFacts(run) {
     ["Started", dated(run.created_ms)],
     ["Retried", run.retried_ms && dated(run.retried_ms)],
     [run.ended_ms ? "Took" : "Open for", duration((run.ended_ms ?? run.now_ms) - run.created_ms)],
+    ["Queue", run.queue && `${run.queue.name}${run.queue.is_paused ? " (paused)" : ""}`],
     ["Waits for", isWaiting && run.signals.join(", ")],
     ["Waits until", !run.ended_ms && run.due_ms && dated(run.due_ms)],
     ["Kept until", run.ended_ms && run.due_ms && dated(run.due_ms)],
@@ -135,19 +138,20 @@ function showSteps(run) {
 function showCommands() {
   if (!wantedRun) return;
   const verbs = shownRun?.actions ?? (isRefused ? Object.keys(RUN_ACTIONS) : []);
-  const endpoint = endpointOf(latestState?.nodes.find(node => node.is_self)?.url ?? "");
+  const queue = shownRun?.queue?.is_paused ? [resumeQueue(shownRun.queue.name)] : [];
   const commands = [["Input, result, traceback", "show"], ...verbs.map(verb => [RUN_ACTIONS[verb], verb])]
-    .map(([purpose, verb]) => [purpose, commandWords(verb, wantedRun.actor, wantedRun.id, endpoint)])
+    .map(([purpose, verb]) => [purpose, commandWords(verb, wantedRun.actor, wantedRun.id, ownEndpoint())])
+    .concat(queue.map(({ text, words }) => [text, words]))
     .filter(([, words]) => words);
   list($("run-commands"), commands, JSON.stringify, commandRow, () => {});
   $("run-terminal").hidden = !shownRun && !isRefused;
 }
 
 function showRunActions(run) {
-  const verbs = run.is_operator ? run.actions : [];
+  const verbs = run.is_operator ? [...run.queue?.is_paused ? ["resume-queue"] : [], ...run.actions] : [];
   $("run-actions").hidden = !verbs.length;
   if (!verbs.includes("cancel")) $("run-confirm").hidden = true;
-  const button = verb => Object.assign(element("button", verb, RUN_ACTIONS[verb]), {
+  const button = verb => Object.assign(element("button", verb, RUN_ACTIONS[verb] ?? resumeQueue(run.queue.name).text), {
     onclick: () => verb === "cancel" ? confirmCancel() : changeRun(verb),
   });
   list($("run-actions"), verbs, verb => verb, button, () => {});
@@ -165,8 +169,11 @@ async function changeRun(verb) {
   $("run-confirm").hidden = true;
   $("run-title").focus();  // the button is about to vanish
   say("run-outcome", "…");
-  const [isDone, text] = await perform({ do: `${verb}-run`, actor: fields.actor, id: fields.id });
+  const request = verb in RUN_ACTIONS ? { do: `${verb}-run`, actor: fields.actor, id: fields.id } : resumeQueue(run.queue.name).request;
+  const outcome = await whileSignedIn(perform(request));
   if (changingRun === fields) changingRun = null;
+  if (!outcome) return;
+  const [isDone, text] = outcome;
   const hasLeft = fields !== wantedRun;
   const place = hasLeft ? "late-outcome" : "run-outcome";
   say(place, hasLeft ? `Run ${run.id_label} of ${run.actor_label}: ${text}` : text);

@@ -7,7 +7,7 @@ let listing = 0;  // numbers the listings, so that the answer to an earlier one 
 
 /* Returns the node's answer about runs. Its error has the `status` of a refusal. */
 async function ask(request) {
-  const answer = await post("/runs", request).catch(error => { throw new Error(whyUnanswered(error)); });
+  const answer = await post("/runs", request).catch(() => { throw new Error(UNANSWERED); });
   if (answer.status === 403) offerSignIn();
   if (!answer.ok) throw Object.assign(new Error(await answer.text()), { status: answer.status });
   return answer.json();
@@ -58,22 +58,29 @@ async function listRuns(filter, runs, cursor, wanted) {
   return true;
 }
 
+/* Returns the filters that a search tries in turn. A label has quotes if it differs from its id, and an actor's has a colon. */
+function searchesFor(typed) {
+  const readings = text => [text.startsWith('"') && { id_label: text }, { find: text }, text.includes(":") && { actor_label: text }];
+  return [...new Set([typed, trimmed(typed)])].filter(Boolean).flatMap(readings).filter(Boolean);
+}
+
 /* Shows the list that an address names; null: none. A list that the visitor comes back to keeps its length. */
 async function openRuns(fields) {
   listing++;
   if (!fields) return;
   const { type = "", id = "" } = fields;
   const status = fields.status === "all" ? "" : fields.status ?? OPEN_RUNS;
-  const filter = JSON.stringify(id ? { find: id } : { status, type });
   $("run-status").value = status;
   $("run-type").value = type;
   $("run-id").value = id;
   setTitle("Runs");
-  if (listed.filter !== filter) forgetRuns(filter);
-  const isShown = await listRuns(filter, [], "", Math.max(id ? 2 : 1, listed.runs.length));
-  if (!isShown || !id) return;
-  if (listed.runs.length === 1) location.replace($("runs").firstChild.href);
-  else if (!listed.runs.length && ![id, ""].includes(trimmed(id))) await openRuns({ id: trimmed(id) });
+  for (const search of id ? searchesFor(id) : [{ status, type }]) {
+    const filter = JSON.stringify(search);
+    if (listed.filter !== filter) forgetRuns(filter);
+    if (!await listRuns(filter, [], "", Math.max(id ? 2 : 1, listed.runs.length))) return;
+    if (listed.runs.length) break;
+  }
+  if (id && listed.runs.length === 1) location.replace($("runs").firstChild.href);
 }
 
 $("run-filter").addEventListener("submit", event => {

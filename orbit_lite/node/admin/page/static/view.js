@@ -80,14 +80,22 @@ function list(parent, items, key, make, update) {
 function headline(state) {
   const { nodes, leader } = state;
   const troubled = nodes.filter(node => node.state !== "up");
-  if (state.has_consensus && !leader) return ["Nobody leads the cluster.", [["Nothing can be saved."]]];
+  if (state.has_consensus && !leader) {
+    const down = nodes.filter(node => node.state === "down");
+    return ["Nobody leads the cluster.", [[`${down.length ? `${statesOf(down)} ` : ""}Nothing can be saved.`]]];
+  }
   const runs = [];
   if (state.failed_runs) runs.push([`${count(state.failed_runs, "run has", "runs have")} failed.`, "failed"]);
   if (state.paused_runs) runs.push([`${count(state.paused_runs, "run is", "runs are")} paused.`, "paused"]);
   if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, runs];
-  const words = troubled.slice(0, 3).map(node => `${unbroken(node.name)} is ${node.state}`);
-  if (troubled.length > 3) words.push(`${troubled.length - 3} more`);
-  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [[`${words.join(", ")}.`], ...runs]];
+  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [[statesOf(troubled)], ...runs]];
+}
+
+/* Returns a sentence that names the first of these nodes, each with its state. */
+function statesOf(nodes) {
+  const words = nodes.slice(0, 4).map(node => `${unbroken(node.name)} is ${node.state}`);
+  if (nodes.length > 4) words.push(`${nodes.length - 4} more`);
+  return `${words.join(", ")}.`;
 }
 
 function showTrouble(sentences) {
@@ -286,24 +294,30 @@ function updateType(row, type) {
   });
 }
 
-function waiting(state) {
-  const rows = state.transactions.map(one => `Transaction ${one.id} is in doubt since ${clock(one.since)}. ${one.coordinator} has to decide.`);
-  for (const call of state.recorded) {
-    const what = `${call.target} ${call.purpose || call.method}`;
-    const repeats = call.every ? `, every ${call.every}` : "";
-    if (call.at) rows.push(`${what}: next at ${moment(call.at * 1000, state.at * 1000)}${repeats}${call.problem ? `: ${call.problem}` : ""}`);
-    else if (call.at === 0) rows.push(what);
-    else if (call.purpose) rows.push(`${call.target} waits for an operator: ${call.problem}`);
-    else rows.push(`${what}: waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}`);
-  }
-  const more = state.transactions_in_doubt + (state.waiting_count ?? state.recorded.length) - rows.length;
-  if (more > 0) rows.push(`and ${whole.format(more)} more`);
-  if (state.waiting_count === null) rows.push(`${count(state.recorded_count, "scheduled call", "scheduled calls")} in all, including one to delete each ended run`);
-  const queues = (state.queues ?? []).filter(queue => queue.depth || queue.running || queue.is_paused).map(queue => {
-    const oldest = queue.depth ? `, the oldest for ${span(Math.round(queue.oldest_wait_ms / 1000))}` : "";
-    return `Queue ${queue.name}${queue.is_paused ? " is paused" : ""}: ${whole.format(queue.running)} running, ${whole.format(queue.depth)} queued${oldest}${queue.problem ? `: ${queue.problem}` : ""}`;
-  });
-  return [...queues, ...rows];
+function queueText(queue) {
+  const oldest = queue.depth ? `, the oldest for ${span(Math.round(queue.oldest_wait_ms / 1000))}` : "";
+  return `Queue ${queue.name}${queue.is_paused ? " is paused" : ""}: ${whole.format(queue.running)} running, ${whole.format(queue.depth)} queued${oldest}${queue.problem ? `: ${queue.problem}` : ""}`;
+}
+
+const transactionText = ({ id, since, coordinator }) => `Transaction ${id} is in doubt since ${clock(since)}. ${coordinator} has to decide.`;
+
+function callText(call, now) {
+  const what = `${call.target} ${call.purpose || call.method}`;
+  const repeats = call.every ? `, every ${call.every}` : "";
+  if (call.at) return `${what}: next at ${moment(call.at * 1000, now * 1000)}${repeats}${call.problem ? `: ${call.problem}` : ""}`;
+  if (call.at === 0) return what;
+  if (call.purpose) return `${call.target} waits for an operator: ${call.problem}`;
+  const name = call.retry ? ` (${call.retry.name})` : "";  // an actor may have several calls of one method
+  return `${what}${name}: waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}`;
+}
+
+/* Returns notes on the transactions and scheduled calls that have no row. */
+function furtherWaiting(state) {
+  const notes = [];
+  const more = state.transactions_in_doubt - state.transactions.length + (state.waiting_count ?? state.recorded.length) - state.recorded.length;
+  if (more > 0) notes.push(`and ${whole.format(more)} more`);
+  if (state.waiting_count === null) notes.push(`${count(state.recorded_count, "scheduled call", "scheduled calls")} in all, including one to delete each ended run`);
+  return notes;
 }
 
 /* Returns the first items of a list, and shows the note below it if there are more. */
@@ -320,5 +334,4 @@ function show(state) {
   list($("methods"), first("methods", state.methods, 7), method => method.method, methodRow, updateMethod);
   list($("events"), first("events", state.events, 8), event => event.at + event.text, eventRow, () => {});
   list($("types"), first("types", state.types, 8), type => type.type, typeRow, updateType);
-  list($("waiting"), waiting(state), text => text, () => element("li"), (row, text) => { row.textContent = text; });
 }
