@@ -14,6 +14,8 @@ from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 pytestmark = pytest.mark.real_loop
 
 HOUR = 3600
+#: The calls of `book` that have run, also those that were not saved.
+booked = []
 
 
 @dataclass
@@ -28,6 +30,7 @@ class Account:
     async def book(self, cents: int, seconds: float = 0) -> None:
         await asyncio.sleep(seconds)
         self.state.lines.append(cents)
+        booked.append(cents)
 
     @read_only
     async def lines(self) -> list[int]:
@@ -106,9 +109,9 @@ def cluster(times):
     return cluster_of(1, times)
 
 
-async def crash(cluster, method, *, every="", after=2.0, downtime=0):
+async def crash(cluster, method, *, every="", downtime=0):
     await cluster.actor(Cashier, "a").plan(method, every)
-    await asyncio.sleep(after)
+    await asyncio.sleep(2)
     cluster.kill("n1")
     await asyncio.sleep(downtime)
     cluster.restart("n1")
@@ -137,10 +140,18 @@ async def test_a_method_runs_again_unless_that_could_repeat_a_change(cluster, me
     assert await crash(cluster, method, downtime=downtime) == expected
 
 
-@pytest.mark.parametrize("after", [0.1 + step * 0.0007 for step in range(20)])
+@pytest.mark.parametrize("delay", [step * 0.0005 for step in range(16)])
 @virtual_time
-async def test_a_method_that_only_transacts_is_never_parked(cluster, after):
-    assert await crash(cluster, "only_transact", after=after) == ([1], [])
+async def test_a_method_that_only_transacts_is_never_parked(cluster, delay):
+    """The crash comes before the commit, between that and the method's end, or after both."""
+    booked.clear()
+    await cluster.actor(Cashier, "a").plan("only_transact")
+    while not booked:  # noqa: ASYNC110  # the node has another loop
+        await asyncio.sleep(0.0005)
+    await asyncio.sleep(delay)
+    cluster.restart("n1")
+    await asyncio.sleep(60)
+    assert await outcome(cluster, "a") == ([1], [])
 
 
 @virtual_time
