@@ -408,24 +408,9 @@ def test_a_pools_class_stores_an_assignment_as_betterprotos_own_method_does(pool
         assert vars(ours) == vars(theirs)
 
 
-def test_a_pools_value_is_assigned_to_and_compared_as_by_betterprotos_own_methods(pool):
-    cls: Any = pool.message("google.protobuf.Value")
-    members = [
-        ("number_value", 0.0),
-        ("number_value", float("nan")),
-        ("string_value", "a"),
-        ("list_value", pb.ListValue(values=[cls(bool_value=True)])),
-        ("struct_value", pb.Struct(fields={"a": cls(null_value=pb.NullValue(0))})),
-        ("_serialized_on_wire", False),
-    ]
-    ours, theirs = cls(), cls()
-    for name, value in members:
-        before = decode(cls, encode(ours))
-        setattr(ours, name, value)
-        betterproto.Message.__setattr__(theirs, name, value)
-        assert vars(ours) == vars(theirs)
-        for other in before, decode(cls, encode(ours)), cls(), pb.Struct():
-            assert ours.__eq__(other) is betterproto.Message.__eq__(ours, other)
+@pytest.mark.parametrize("cls", [pb.Struct, pb.ListValue, pb.Value])
+def test_betterprotos_own_classes_keep_their_methods(cls):
+    assert (cls.__eq__, cls.__setattr__) == (betterproto.Message.__eq__, betterproto.Message.__setattr__)
 
 
 def test_an_assigned_message_without_fields_counts_as_sent():

@@ -140,7 +140,7 @@ class Writer:
     def special(self, table: Table, message: Any, depth: int) -> Json:
         """Return an Any, a FieldMask, a Duration or a Timestamp in its own form."""
         state = raw_state(_decoded(table.cls, encode(message)) if self.checks else message)
-        state = {name: value for name, value in state.items() if value is not None and value is not UNSET}
+        state = {name: value for name, value in state.copy().items() if value is not None and value is not UNSET}
         if table.special is pb.Any:
             return self._any(state.get("type_url", ""), state.get("value", b""), depth)
         if table.special is pb.FieldMask:
