@@ -28,7 +28,7 @@ from orbit_lite.rpc.server.http1 import CERTIFICATE
 from orbit_lite.rpc.server.http1.port import HttpPort
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.rpc.server.web.responses import answer
-from orbit_lite.services.app.parts import MemberApp, names_of, probe_server, reflection_of, samples_of
+from orbit_lite.services.app.parts import MemberApp, names_of, probe_server, samples_of, with_reflection
 from orbit_lite.services.app.stalls import LoopWatch
 from orbit_lite.services.health import GrpcHealthService, HealthState, ServingStatus
 from orbit_lite.services.reflection import NAMES
@@ -190,14 +190,15 @@ class Serving:
             credentials = app.credentials  # they may know identities and revocations, which the files do not tell
         names = names_of(app.services)
         health = self._health_service(app, names)
-        services = [*app.services] if _HEALTH in names else [*app.services, health]
+        if _HEALTH not in names:
+            app = replace(app, services=[*app.services, health])
         if self._settings.reflection and set(NAMES).isdisjoint(names):
-            services += reflection_of(services)
+            app = with_reflection(app)
         make = Server if self._http is None else partial(rpc.AsgiServer, origins=self._settings.origins)
-        server = await self._open(make(replace(app, services=services)))
+        server = await self._open(make(app))
         probes = None
         if credentials is not None:
-            probes = await self._open(probe_server(services))
+            probes = await self._open(probe_server(app.services))
         watch = LoopWatch()
         if self._http is not None:
             samples = partial(samples_of, app, server, watch, self._http_connections)

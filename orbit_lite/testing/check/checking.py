@@ -28,6 +28,8 @@ async def check_services(
 ) -> None:
     """Call every method with empty and drawn requests. The calls are real, so give the services a test's database.
 
+    Raft's services, and the others that a `RaftApp` adds, are left out.
+
     Args:
         known: messages whose values the requests reuse, such as a fixture's row. A request is also sent as it is.
         examples: how many drawn calls each method gets. Up to six times as many vary its accepted requests.
@@ -48,9 +50,11 @@ async def check_services(
     seconds = seconds_of(timeout, "timeout")
     if examples < 0 or seconds <= 0:
         raise ConfigurationError(f"examples={examples} must be 0 or more, and timeout={timeout} more than 0")
-    memory = Memory(_only_messages(known))
+    known = _only_messages(known)
+    skip = [skip] if isinstance(skip, str) else list(skip)
+    memory = Memory(known)
     app = services if isinstance(services, ServerApp) else ServerApp(list(services))
-    app = replace(app, services=list(app.services))  # they are read twice, and may come from a generator
+    app = replace(app, services=[service for service in app.services if _is_users(service, app)])
     classes = {path: type(service) for service in app.services for path in service.__mapping__()}
     caller = Caller(classes, memory, as_metadata(metadata), seconds)
 
@@ -69,13 +73,24 @@ async def check_services(
         _bug_listener.reset(listening)
 
     history = caller.history
-    findings = [describe_finding(call, history, caller.program_options(call.method)) for call in explorer.failures()]
+    given = {"known=known": known, f"skip={skip}": skip, "metadata=metadata": metadata}  # values may be secret
+    arguments = ["services", f"seed={seed}", f"examples={examples}", f"timeout={seconds:g}", *filter(given.get, given)]
+    check = f"check_services({', '.join(arguments)})"
+    findings = [
+        describe_finding(call, history, caller.program_options(call.method), check) for call in explorer.failures()
+    ]
     gaps = describe_gaps(methods, history)
     if findings:
         paragraphs = [f"check_services failed with seed={seed}", *findings, gaps]
         raise AssertionError("\n\n".join(paragraphs).strip())
     if gaps:
         warnings.warn(f"check_services has not tested everything:\n{gaps}", stacklevel=2)
+
+
+def _is_users(service: Servable, app: ServerApp) -> bool:
+    """Return whether a service is neither Raft's, whose calls change the cluster, nor one that a `RaftApp` adds."""
+    is_rafts = any(cls.__module__.startswith("orbit_lite.services.raft.") for cls in type(service).__mro__)
+    return not is_rafts and service.__mapping__().keys().isdisjoint(getattr(app, "own_paths", ()))
 
 
 def _only_messages(known: Iterable[object]) -> list[object]:
@@ -89,7 +104,7 @@ def _only_messages(known: Iterable[object]) -> list[object]:
 
 def _without_skipped(paths: list[str], skip: Iterable[str]) -> list[str]:
     """Return the paths that are not skipped. Raises ConfigurationError for an unknown name, or if no path is left."""
-    skipped = {skip} if isinstance(skip, str) else set(skip)
+    skipped = set(skip)
     hint = f"the methods are {[path[1:] for path in paths]}"
     unknown = skipped - {spelling for path in paths for spelling in _spellings(path)}
     if unknown:

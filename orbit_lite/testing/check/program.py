@@ -1,6 +1,7 @@
 """Write a script as Python statements, which a user can paste into a test that has a `channel`."""
 
 import math
+import re
 import sys
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -13,6 +14,8 @@ from orbit_lite.rpc.method import Cardinality
 from orbit_lite.testing.check.calls import Call
 from orbit_lite.testing.check.names import Name, word_of
 from orbit_lite.testing.check.schema import values_of
+
+_LONG_RUN = re.compile(r"(.)\1{19,}")  # of one character
 
 
 def program_of(script: list[Call], options: list[str]) -> list[str]:
@@ -113,7 +116,7 @@ class _Writer:
             case float() if not math.isfinite(value):
                 return f"float('{value}')"
             case str() | bytes() | int() | float():
-                return self._expressions.get(Name(word, value), repr(value))
+                return self._expressions.get(Name(word, value), _literal(value))
             case _:
                 return self._message(value, is_nested=bool(word))
 
@@ -122,6 +125,14 @@ class _Writer:
             return f"{self._class(type(message))}.FromString({message.SerializeToString()!r})"
         arguments = [f"{field}={self._value(value, word_of(field))}" for field, value in values_of(message).items()]
         return f"{self._class(type(message))}({', '.join(arguments)})"
+
+
+def _literal(value: object) -> str:
+    """Return the expression for a scalar, in which a long run of one character is a product."""
+    if not isinstance(value, str) or (run := _LONG_RUN.search(value)) is None:
+        return repr(value)
+    parts = [repr(value[: run.start()]), f"{run[1]!r} * {len(run[0])}", _literal(value[run.end() :])]
+    return " + ".join(part for part in parts if part != "''")
 
 
 def _needs_bytes(message: Any, *, is_nested: bool) -> bool:

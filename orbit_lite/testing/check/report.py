@@ -7,12 +7,17 @@ from orbit_lite.testing.check.schema import is_betterproto, is_delete
 from orbit_lite.testing.check.scripts import shown_script
 
 
-def describe_finding(call: Call, history: list[Call], options: list[str]) -> str:
-    """Return the headline of a call's bug, and below it a program whose calls have the further arguments `options`."""
+def describe_finding(call: Call, history: list[Call], options: list[str], check: str) -> str:
+    """Return the headline of a call's bug, the call `check` that reproduces it, and a program of the calls behind it.
+
+    Args:
+        options: further arguments for each call of the program.
+    """
     script, left_out = shown_script(call, history)
     lines = [f"{call.fault}: {call.detail}" if call.detail else call.fault]
+    lines.append(f"# To reproduce it on new services: await {check}")
     if left_out:
-        lines.append(f"# Left out: {left_out} earlier calls that may matter. The seed repeats them all.")
+        lines.append(f"# Left out: {left_out} earlier calls that may matter.")
     lines += program_of(script, options)
     return "\n    ".join(lines)
 

@@ -13,18 +13,31 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 
 import pytest
+from grpclib.const import Cardinality, Handler
 from grpclib.events import RecvRequest, listen
 
 from orbit_lite import Channel, NodeId, OrbitError, RaftApp, RaftConfig, ServingStatus
 from orbit_lite.cli.runner.loading import make_app
 from orbit_lite.errors import ConfigurationError, InternalError, Status
 from orbit_lite.rpc import Server, ServerApp, ServerConfig
-from orbit_lite.services import GrpcHealthService, HealthClient, RaftAdminClient, ReflectionClient
+from orbit_lite.services import GrpcHealthService, HealthClient, RaftAdminClient, ReflectionClient, reflection_services
+from orbit_lite.testing import check_services
 from tests import needs
 from tests.services.app.notebook import READ, TOKEN, WRITE, Lines, Notebook, credentials_of, has_token
 
 NAMES = ["visits-0", "visits-1"]
 CONFIG = RaftConfig(election_timeout_min=0.3, election_timeout_max=0.6, heartbeat_interval=0.05)
+
+
+SHOUT = "/test.Shouting/shout"
+
+
+class Shouting:
+    async def shout(self, text):
+        return text.upper()
+
+    def __mapping__(self):
+        return {SHOUT: Handler(lambda call: call.answer_with(self.shout), Cardinality.UNARY_UNARY, bytes, bytes)}
 
 
 def app_of(folder, name=NAMES[0], members=None, wrap=lambda service: ServerApp([service], guard=has_token), **options):
@@ -273,3 +286,23 @@ async def test_the_http_port_refuses_a_certificate_that_the_member_has_revoked(c
             assert post(READ, b"") == (200, "a")
         finally:
             process.kill()
+
+
+async def test_a_service_that_is_added_later_has_the_guard(tmp_path):
+    async with app_of(tmp_path, credentials=None) as app:
+        added = [Shouting(), *reflection_services([])]
+        async with Server(replace(app, services=[*app.services, *added])) as server:
+            await server.start("127.0.0.1", 0)
+            async with Channel("127.0.0.1", server.port) as channel:
+                assert await status_of(channel.unary_unary(SHOUT, b"a", bytes)) is Status.PERMISSION_DENIED
+                assert await status_of(ReflectionClient(channel).list_services()) is Status.PERMISSION_DENIED
+                assert await channel.unary_unary(SHOUT, b"a", bytes, metadata=TOKEN) == b"A"
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+async def test_check_services_calls_only_the_users_services(tmp_path, is_listed):
+    async with app_of(tmp_path, credentials=None) as app:
+        services = [service for service in app.services if not isinstance(service, GrpcHealthService)]
+
+        with pytest.raises(ConfigurationError, match=r"no method is left to check"):
+            await check_services(services if is_listed else app, skip=["test.Notebook"], examples=0)

@@ -171,6 +171,26 @@ async def test_a_missing_reply_is_found_without_a_stub_and_without_logging(caplo
     assert "without a reply" in (await error_of_pasted(code, service)).message
 
 
+async def test_a_finding_that_needs_many_calls_names_one_call_that_reproduces_it():
+    def new_services():
+        texts = set()
+
+        class Filling(HealthBase):
+            async def check(self, request):
+                texts.add(request.service)
+                if len(texts) > 20 and len(request.service) > 255:
+                    raise MemoryError
+                return HealthCheckResponse()
+
+        return [Filling()]
+
+    finding = await finding_of(new_services(), seed=3, examples=60, skip="Watch", timeout=60)
+    [call] = re.findall(r"To reproduce it on new services: await (.*)", finding[1])
+
+    assert await eval(call, {"check_services": finding_of, "services": new_services()}) == finding  # noqa: S307
+    assert max(map(len, finding[1].splitlines())) < 150
+
+
 async def test_a_handler_that_blocks_the_loop_hangs():
     async def block(call):
         time.sleep(0.1)  # noqa: ASYNC251
