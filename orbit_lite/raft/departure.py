@@ -18,8 +18,9 @@ from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.core.quorum import is_majority
 from orbit_lite.raft.driver import Driver
 from orbit_lite.raft.operations import Operations
+from orbit_lite.raft.requests import Requests
 
-#: Most seconds for a hand-over. The promise is half a second, which must also cover late timers.
+#: Most seconds to hand over or catch up. The promise is half a second, which must also cover late timers.
 _LIMIT = 0.45
 #: Seconds between two checks of what has no event: a failed dial, or the successor's first commit.
 _POLL = 0.005
@@ -56,7 +57,7 @@ class Ports:
 
 
 class Departure:
-    """Hands the leadership over when a running node drains or stops."""
+    """Hands the leadership over when a running node drains or stops. A follower catches up before it stops."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -89,20 +90,23 @@ class Departure:
             self._core._set_draining(False, self._driver.now())
             self._driver.work_calls.resume()
 
-    async def hand_over_for_stop(self) -> None:
-        """If this node leads, refuse new proposals, hand over, and halt the driver.
+    async def leave(self) -> None:
+        """Refuse new proposals, hand over or catch up, and halt the driver. Do nothing if neither is possible.
 
         Cancelling this call halts the driver at once. But if the leader's work is the caller, the stop itself cancels
         the call, so the hand-over goes on.
         """
         driver = self._driver
         is_called_by_work = driver.work_calls.note_stop()
-        if self._stopping is None and driver.is_running and self._may_lead():
+        hands_over = self._may_lead()
+        is_follower = self._core.leader not in (None, self._core.node_id) or self._awaits_winner()
+        if self._stopping is None and driver.is_running and (hands_over or is_follower):
+            driver.is_caught_up = driver.has_led_last or self._core.is_transfer_target  # it got the whole log
             if self._draining is not None:
                 self._draining.cancel()
             self._core._set_draining(True, driver.now())
             driver.begin_stop()
-            self._stopping = driver.spawn(self._end_work_and_hand_over())
+            self._stopping = driver.spawn(self._end_work_and_hand_over() if hands_over else self._catch_up())
             self._stopping.add_done_callback(lambda _: driver.halt())
         if self._stopping is not None:
             try:
@@ -129,6 +133,21 @@ class Departure:
                     driver.work_calls.resume()
             self._has_tried.set()
             await driver.changes.wait(min(self._core.config.election_timeout_min, _RETRY))
+
+    async def _catch_up(self) -> None:
+        """Try once to get every acknowledged write from the leader, so that the store can be backed up."""
+        driver = self._driver
+        deadline = driver.now() + _LIMIT
+        while self._awaits_winner() and driver.now() < deadline:
+            await driver.changes.wait(_POLL)
+        with suppress(OrbitError):
+            await Requests(driver).read(deadline)
+            driver.is_caught_up = True
+
+    def _awaits_winner(self) -> bool:
+        """Return whether this node waits for the winner of an election, as just after a hand-over."""
+        core = self._core
+        return core.role is Role.FOLLOWER and core.leader is None and core.term > core.log.last_term
 
     async def _end_work_and_hand_over(self) -> None:
         await self._driver.work_calls.end()

@@ -227,6 +227,13 @@ def check_founding(node_id: NodeId, theirs: str, ours: str) -> None:
         )
 
 
+def claimant(metadata: Said, cluster_id: str, node_id: NodeId, founding: str) -> NodeId | None:
+    """Return a request's sender if it takes this node for a member of its cluster, which has another founding."""
+    is_claimed = (_read(metadata, CLUSTER), _read(metadata, TO_NODE)) == (cluster_id, str(node_id))
+    sender = _read(metadata, NODE)
+    return _parsed(sender) if sender and is_claimed and _read(metadata, FOUNDING) != founding else None
+
+
 def check_sender(
     metadata: Said,
     cluster_id: str,

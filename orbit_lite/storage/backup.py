@@ -46,6 +46,7 @@ from orbit_lite.raft import (
     StoreFailed,
 )
 from orbit_lite.raft.machines import large_machines_in
+from orbit_lite.raft.members.removals import MAY_LAG
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
@@ -61,9 +62,9 @@ IN_DATABASE = (
 )
 
 _ADVICE: Final = (
-    "Back up a running member with through=consensus.applied_index, after `await consensus.read()`. If none can run, "
-    "call `orbit_lite.storage.describe(folder)` before you open the store, and pass its last_index as through=. That "
-    "may include writes that were never acknowledged"
+    "Back up a running member with through=consensus.applied_index, after `await consensus.read()`, or the member "
+    "that led last. Failing that, call `orbit_lite.storage.describe(folder)` before you open the store, and pass its "
+    "last_index as through=. That may lack writes, or include some that were never acknowledged"
 )
 
 #: Entries that are nobody's write. The nodes that stop last cannot commit their leases in the directory.
@@ -130,8 +131,8 @@ def export_snapshot(
 
     Args:
         through: The index of the last log entry to include. For a running member, pass its `applied_index` after
-            `read`. The default is the last command in the log, if the store proves that it is committed. That is so
-            for a lone member, and usually after a clean stop.
+            `read`. The default is the last command in the log, if the store proves that it is committed, and that
+            no write is missing. That is so for a lone member, and usually after a clean stop.
         machines: The node's state machines. A `LargeStateMachine` keeps its state in its own file, which may already
             reflect entries after `through`. The backup then includes those entries too.
 
@@ -224,8 +225,9 @@ def _proven_end(store: LogStore, stored: Stored, committed: int, advice: str) ->
     configurations = (latest_configuration(stored.snapshot, entries) for entries in (decided, stored.entries))
     if all(known is not None and len(known.members) == 1 for known in configurations):  # nobody can overrule it
         return undecided[-1].index if undecided else committed
-    if getattr(store, "_is_running", False):
-        raise ConfigurationError(f"the store's member runs, and may lack acknowledged writes. {advice}")
+    if MAY_LAG in store.peers():
+        reason = "its member runs, has crashed, or has stopped as a follower without catching up"
+        raise ConfigurationError(f"the store may lack acknowledged writes: {reason}. {advice}")
     kinds = {entry.command.kind for entry in undecided if isinstance(entry.command, LiteCommand)}
     if kinds - _BOOKKEEPING:
         raise ConfigurationError(

@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, LogEntry, NodeId
-from orbit_lite.raft import ClusterMismatch, InstallSnapshotRequest, RaftConfig, RaftConsensus
+from orbit_lite.raft import ClusterMismatch, InstallSnapshotRequest, ProposalLost, RaftConfig, RaftConsensus, replica
 from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
+from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.log_store_contract import snapshot_of
 from orbit_lite.testing.network import MemoryNetwork
 
@@ -22,6 +24,8 @@ ME, LEADER = NodeId("me"), NodeId("leader")
 
 class Slow:
     """A ledger whose snapshot is written when the test allows it."""
+
+    snapshot_is_frozen = True
 
     def __init__(self) -> None:
         self.lines: list[bytes] = []
@@ -81,7 +85,47 @@ async def test_entries_are_applied_while_the_state_of_before_is_written_down(slo
     await node.stop()
 
 
-async def test_a_leaders_snapshot_overtakes_one_that_is_still_written_down(slow: Slow) -> None:
+async def test_commands_wait_while_an_iterator_is_read_that_is_not_frozen(slow: Slow, caplog, monkeypatch) -> None:
+    monkeypatch.setattr(replica, "_LONG_PAUSE", 0.0)
+    slow.snapshot_is_frozen = False
+    slow.snapshot = lambda: slow.write_down(slow.lines)
+    store = MemoryLogStore()
+    async with await started([ME], slow, store) as node:
+        await node.propose("data", b"before")
+        snapshot = asyncio.create_task(node.take_snapshot())
+        assert await asyncio.to_thread(slow.asked.wait, 30)
+        with pytest.raises(ProposalLost):
+            await node.propose("data", b"behind", timeout=0.1)
+        slow.allowed.set()
+        await snapshot
+        await node.read()
+    assert "set `snapshot_is_frozen = True`" in caplog.text
+
+    async with await started([ME], again := Slow(), store) as node:
+        await node.read()
+    assert again.lines == slow.lines == [b"before", b"behind"]
+
+
+async def test_a_snapshot_needs_no_thread_of_the_default_executor_to_let_commands_go_on(slow: Slow) -> None:
+    slow.snapshot_is_frozen = False
+    slow.allowed.set()
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    async with await started([ME], slow, MemoryLogStore()) as node:
+        await node.propose("data", b"before")
+
+        async def write_beside_a_snapshot():
+            node._driver.replica.begin_snapshot()
+            return await node.propose("data", b"behind")
+
+        assert await asyncio.to_thread(
+            lambda: asyncio.run_coroutine_threadsafe(write_beside_a_snapshot(), loop).result()
+        )
+
+
+@pytest.mark.parametrize("is_frozen", [True, False])
+async def test_a_leaders_snapshot_overtakes_one_that_is_still_written_down(slow: Slow, is_frozen: bool) -> None:
+    slow.snapshot_is_frozen = is_frozen
     store = MemoryLogStore()
     node = await started([ME, LEADER], slow, store)
     entry = LogEntry(2, 2, LiteCommand("data", "", 0, b"x"))
@@ -99,8 +143,11 @@ async def test_a_leaders_snapshot_overtakes_one_that_is_still_written_down(slow:
         machines.apply(LogEntry(2, number + 1, LiteCommand("data", "", 0, b"%d" % number)))
     meta, data = snapshot_of(machines, node.core.configuration)
     await node.handle(InstallSnapshotRequest(2, LEADER, meta, 0, data))
-    while node.applied_index < 50:  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    if not is_frozen:
+        await asyncio.sleep(0.1)
+        assert slow.lines == [b"x"]
+        slow.allowed.set()
+    await node._driver.replica.until(50)
     slow.allowed.set()
     await writing
     assert node.failure is None
@@ -202,3 +249,45 @@ def test_a_snapshot_that_would_read_the_state_too_late_is_refused() -> None:
 
     with pytest.raises(ConfigurationError, match="too late"):
         RaftConsensus(ME, [ME], store=MemoryLogStore(), machines={"late": Late()})
+
+
+@virtual_time
+async def test_a_snapshot_keeps_up_with_the_log() -> None:
+    megabyte, gaps = 2**20, [0]
+
+    class Blob(Slow):
+        def apply(self, index: int, data: bytes) -> bytes:
+            gaps[-1] += len(data)
+            return b""
+
+        def snapshot(self) -> bytes:
+            gaps.append(0)
+            return bytes(20 * megabyte)
+
+    async def write() -> None:
+        while len(gaps) < 3:
+            await node.propose("data", command)
+
+    command = bytes(megabyte)
+    async with await started([ME], Blob(), MemoryLogStore()) as node:
+        await asyncio.gather(*(write() for _ in range(8)))
+    assert max(gaps) < 4 * 20 * megabyte
+
+
+class WithSlots:
+    __slots__ = ()
+    apply, snapshot, restore = Slow.apply, Slow.snapshot, Slow.restore
+
+
+@pytest.mark.parametrize("cls", [Slow, WithSlots])
+async def test_a_machine_that_has_served_one_start_is_refused_for_another(cls: type) -> None:
+    machine, store = cls(), MemoryLogStore()
+    await (await started([ME], cls(), store)).stop()
+    with pytest.raises(ClusterMismatch):  # a start that fails does not use the machine up
+        await MemoryNetwork().start(RaftConsensus(LEADER, [LEADER], store=store, machines={"data": machine}))
+    await (await started([ME], machine, store)).stop()
+
+    with pytest.raises(ConfigurationError, match="'data' has served another start"):
+        await started([ME], machine, store)
+
+    await (await started([ME], cls(), store)).stop()

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 
 import pytest
 
-from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus
+from orbit_lite import ConnectError, GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus
 from orbit_lite.raft.members import founding
 from orbit_lite.rpc import Server, Unauthenticated
 from orbit_lite.services import raft_services
@@ -194,3 +194,18 @@ async def test_a_write_that_waits_for_its_member_to_be_added_is_no_first_command
         await write
 
     assert not logged("first command")
+
+
+@virtual_time
+async def test_a_failure_that_arrives_after_a_partition_has_healed_begins_no_absence(logged):
+    async with three_members() as members:
+        leader, *followers = members.by_role()
+        for follower in followers:
+            for peer in set(NAMES) - {follower.node_id}:
+                follower._driver.troubles.note_failure(peer, ConnectError("no answer"), follower._driver.now())
+        await asyncio.sleep(600)
+        await leader.stop()
+        await members.stop(leader)
+        await asyncio.sleep(5)
+
+    assert not logged("WARNING")

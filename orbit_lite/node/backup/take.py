@@ -53,7 +53,10 @@ from orbit_proto.orbit import lite
 #: Seconds in which a node must have checked its state, before it sends anything; and for the whole transfer.
 _PREPARATION, _TRANSFER = 3600.0, 86_400.0
 
-_ADVICE = "Back up a running node. If none can run, add --all, which may include writes that were never acknowledged"
+_ADVICE = (
+    "Back up a running node, or the node that led last. Failing that, add --all, which may lack writes, or include "
+    "some that were never acknowledged"
+)
 
 
 @dataclass(frozen=True, slots=True)

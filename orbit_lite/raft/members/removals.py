@@ -29,9 +29,11 @@ from orbit_lite.raft.trust import Introduction, is_news
 #: The namespace of the ids in `LogStore.peers` under which removals are saved. Each removal has an id of its own, so it
 #: fits wherever a store id fits. Releases up to 0.8.0 take these ids for former members, and drop them.
 REMOVALS = "orbit-removal"
-#: The only id of that namespace that is no removal; see `session_limit`. Releases 0.9.0 to 0.12.0 keep it, because
-#: they take it for the removal of a name that is not in use.
+#: Two ids of that namespace are no removals. Releases that do not know one take it for the removal of a name that is
+#: not in use. For the first, see `session_limit`.
 SESSION_LIMIT = NodeId("max_sessions", REMOVALS)
+#: A store has this id from its node's start until a stop at which it has every acknowledged write. Backups read it.
+MAY_LAG = NodeId("may_lag", REMOVALS)
 
 #: Most removals to keep of names that have not been added again.
 _MOST_UNUSED = 16
@@ -137,7 +139,7 @@ class Removals:
             self._store.remember_peer(node_id, store or None)
         saved = {key: int(text) for key, text in self._store.peers().items() if key.namespace == REMOVALS}
         saved[_key(node_id)] = index
-        unused = saved.keys() - {_key(member.node_id) for member in configuration.members} - {SESSION_LIMIT}
+        unused = saved.keys() - {_key(member.node_id) for member in configuration.members} - {SESSION_LIMIT, MAY_LAG}
         outdated = sorted(unused, key=saved.__getitem__)[:-_MOST_UNUSED]
         if _key(node_id) not in outdated:
             self._store.remember_peer(_key(node_id), str(index))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
 from random import Random
 from typing import Protocol, TypeVar
 
 from orbit_lite.raft import StateMachine
+from orbit_lite.testing.simulation.kernel.world import Violation
 from orbit_lite.testing.simulation.linearizability import ILLEGAL, Model
 
 OperationT = TypeVar("OperationT")
@@ -155,6 +156,7 @@ class Replica:
     def __init__(self, factory: Callable[[], StateMachine]) -> None:
         self.machine = factory()
         self.sessions: dict[str, tuple[int, bytes]] = {}
+        self._unread: tuple[bytes | Iterable[bytes], bytes] = b"", b""  # a frozen snapshot, and what it must yield
 
     def apply(self, index: int, client: str, seq: int, data: bytes) -> bytes | None:
         """Apply a client's command once, and return its result.
@@ -169,11 +171,20 @@ class Replica:
         return result
 
     def snapshot(self) -> bytes:
+        """Return the sessions and the state. Raises Violation if the last snapshot was not frozen as promised."""
+        if _joined(self._unread[0]) != self._unread[1]:
+            raise Violation("snapshot", "snapshot_is_frozen is set, but `apply` has changed what the iterator reads")
         sessions = {client: [seq, result.hex()] for client, (seq, result) in sorted(self.sessions.items())}
-        state = self.machine.snapshot()
-        return json.dumps(sessions).encode() + b"\n" + (state if isinstance(state, bytes) else b"".join(state))
+        state = _joined(self.machine.snapshot())
+        if getattr(self.machine, "snapshot_is_frozen", False):
+            self._unread = self.machine.snapshot(), state
+        return json.dumps(sessions).encode() + b"\n" + state
 
     def restore(self, data: bytes) -> None:
         sessions, _, rest = data.partition(b"\n")
         self.sessions = {client: (seq, bytes.fromhex(result)) for client, (seq, result) in json.loads(sessions).items()}
         self.machine.restore(rest)
+
+
+def _joined(state: bytes | Iterable[bytes]) -> bytes:
+    return state if isinstance(state, bytes) else b"".join(state)

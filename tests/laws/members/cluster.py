@@ -19,8 +19,8 @@ PATIENCE = 30
 
 
 def known_stores(store):
-    """Return what a store remembers of its peers, without its own `max_sessions`."""
-    return {name: text for name, text in store.peers().items() if name.key != "max_sessions"}
+    """Return what a store remembers of its peers, without its notes on itself."""
+    return {name: text for name, text in store.peers().items() if name.key not in ("max_sessions", "may_lag")}
 
 
 def founded_store(founders, store_id=""):

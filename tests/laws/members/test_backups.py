@@ -75,6 +75,46 @@ async def test_a_clean_stop_leaves_a_store_whose_backup_has_every_write(new_stor
             assert await writes_in(node.store, folder) == WRITES
 
 
+@virtual_time
+async def test_followers_that_stop_just_after_a_write_catch_up(new_store, tmp_path):
+    async with cluster(new_store) as (_, nodes):
+        for node in reversed(nodes):
+            await node.stop()
+            folder = tmp_path / f"backup of {node.node_id.key}"
+            folder.mkdir()
+            assert await writes_in(node.store, folder) == WRITES
+
+
+@pytest.mark.parametrize("seconds", [0, 10])
+@pytest.mark.parametrize("end", ["stops", "crashes"])
+@virtual_time
+async def test_a_follower_that_has_missed_a_write_gives_no_backup(new_store, tmp_path, end, seconds):
+    async with cluster(new_store) as (network, [leader, follower, _]):
+        await asyncio.sleep(1)
+        await follower.take_snapshot()  # so its store knows that its whole log is committed
+        network.isolate(follower.node_id)
+        await leader.propose("tally", b"")
+        await asyncio.sleep(seconds)
+        async with asyncio.timeout(0.5):
+            await follower.stop(hand_over=end == "stops")
+
+        with pytest.raises(ConfigurationError, match="may lack acknowledged writes"):
+            await writes_in(follower.store, tmp_path)
+
+        assert await writes_in(follower.store, tmp_path, through=follower.core.last_index) == WRITES
+
+
+@virtual_time
+async def test_the_member_that_led_last_gives_a_backup_long_after_the_others_have_stopped(new_store, tmp_path):
+    async with cluster(new_store) as (_, [leader, *followers]):
+        for follower in followers:
+            await follower.stop()
+        await asyncio.sleep(10)
+        await leader.stop()
+
+        assert await writes_in(leader.store, tmp_path) == WRITES
+
+
 @pytest.mark.parametrize("end", ["runs", "stops", "crashes"])
 @virtual_time
 async def test_a_lone_members_backup_has_every_write(new_store, tmp_path, end):

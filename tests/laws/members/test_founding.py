@@ -10,7 +10,7 @@ from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_serv
 from orbit_lite.raft import NotLeader, WipedNode
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
-from tests.laws.members.cluster import CONFIG, PATIENCE, Tally
+from tests.laws.members.cluster import CONFIG, PATIENCE, Tally, known_stores
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
 
@@ -136,7 +136,7 @@ async def test_a_founder_that_dies_after_it_has_answered_holds_up_nobody(founder
 async def test_a_majority_with_empty_stores_answers_nothing_and_is_refused(founders, keeper, wiped):
     await founders.start("abc")
     await founders.write(keeper)
-    await until(lambda: len(founders.stores[keeper].peers()) == 3)  # two stores, and its own limit
+    await until(lambda: len(known_stores(founders.stores[keeper])) == 2)
     await founders.stop(keeper)
 
     await founders.wipe(wiped)

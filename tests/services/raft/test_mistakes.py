@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
 from orbit_lite.errors import ParseError
-from orbit_lite.raft import ChangeRefused, Configuration, Member, ProposalDropped, RaftConfig
+from orbit_lite.raft import ChangeRefused, Configuration, Member, ProposalDropped, RaftConfig, WipedNode
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
 from orbit_lite.storage.raft_log import create_store
@@ -47,16 +47,36 @@ def member(reserve_port):
 # ---------------------------------------------------------------- another founding
 
 
-async def test_a_member_of_another_founding_does_not_confirm_a_first_command(member):
+async def test_a_member_that_has_founded_alone_stops_once_another_cluster_counts_it(member):
     async with member(B, [A, B, C]) as b, member(C, [A, B, C]):
         await elect(b)
         await b.read(timeout=PATIENCE)
         async with member(A, [A]) as a:
-            await a.propose("first", b"", timeout=PATIENCE)
+            await until(lambda: a.failure)
 
-            with pytest.raises(ProposalDropped, match=r"a\) cannot confirm .* founded apart"):
+            with pytest.raises(WipedNode, match="has founded a cluster alone"):
+                await a.propose("first", b"")
+            with pytest.raises(ProposalDropped):
                 await b.peers.check_kind("first")
-            assert "founded apart" in await b.peers.lacks(A)
+            await b.read(timeout=PATIENCE)
+
+
+async def test_founders_that_have_never_worked_give_way_to_a_lone_founder(member):
+    async with member(A, [A]) as a, member(B, [A, B]) as b:
+        b.core.next_deadline = b._driver.now()  # its election timeout passes
+        b._driver._arm()
+        await until(lambda: b.failure)
+
+        assert await a.propose("first", b"", timeout=PATIENCE) == b"1"
+
+
+async def test_a_lone_founder_that_another_cluster_adds_by_mistake_goes_on(member):
+    async with member(A, [A]) as a, member(B, [B]) as b:
+        await b.read(timeout=PATIENCE)
+        await b.add_node(A, learner=True)
+        await until(lambda: A in b._driver.troubles.errors)
+
+        assert await a.propose("first", b"", timeout=PATIENCE) == b"1"
 
 
 async def test_a_majority_uses_a_new_machine_beside_a_founder_that_has_founded_again(member):
@@ -68,8 +88,9 @@ async def test_a_majority_uses_a_new_machine_beside_a_founder_that_has_founded_a
             await a.transfer_leadership(B)
             await b.propose("first", b"", timeout=PATIENCE)
             await until(lambda: b.peers.transport.heard_from(A))
-        async with member(A, [A], "new disk"):
+        async with member(A, [A], "new disk") as a:
             assert await b.propose("second", b"", timeout=PATIENCE) == b"1"
+            await until(lambda: isinstance(a.failure, WipedNode))
 
 
 @pytest.mark.parametrize("way", ["recovery", "restore"])

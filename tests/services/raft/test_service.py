@@ -73,7 +73,7 @@ META = SnapshotMeta(7, 2, Configuration("default", (Member(ME, "http://h:1"), Me
 class Double:
     """A node that gives the test's answers, and remembers its requests."""
 
-    core = SimpleNamespace(is_member=lambda node_id: True)
+    core = SimpleNamespace(is_member=lambda node_id: True, configuration=Configuration("test"), last_index=2)
 
     def __init__(self, node_id: NodeId = OTHER, cluster_id: str = "default", store_id: str = "other-store") -> None:
         self.node_id = node_id

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from functools import partial
 
@@ -9,8 +10,9 @@ import pytest
 
 from orbit_lite.raft import RaftConfig
 from orbit_lite.raft.core import learners, quorum
-from orbit_lite.testing.simulation import KINDS, SimulationConfig, check_linearizability, run, run_seed
+from orbit_lite.testing.simulation import KINDS, Simulation, SimulationConfig, check_linearizability, run, run_seed
 from orbit_lite.testing.simulation.batch import EFFECTS
+from orbit_lite.testing.simulation.machine import KeyValueMachine, KeyValueWorkload
 
 
 @pytest.mark.slow
@@ -97,3 +99,18 @@ def test_clients_find_a_cluster_that_has_replaced_all_its_first_nodes() -> None:
     report = run_seed(4520, 3)
     assert not report.problem
     assert report.coverage["all first nodes removed"]
+
+
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_a_false_promise_of_a_frozen_snapshot_is_found(is_copied: bool) -> None:
+    class Frozen(KeyValueMachine):
+        snapshot_is_frozen = True
+
+        def snapshot(self):
+            states = [dict(self.values) if is_copied else self.values]
+            return (json.dumps(state, sort_keys=True).encode() for state in states)
+
+    config = SimulationConfig(raft=RaftConfig(snapshot_entries=5), faults=frozenset())
+    report = Simulation(0, config=config, state_machine=Frozen, workload=KeyValueWorkload()).run()
+
+    assert report.ok if is_copied else "snapshot_is_frozen" in report.problem
