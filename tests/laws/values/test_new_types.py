@@ -11,9 +11,10 @@ from typing import Any, TypedDict
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, actor, workflow
+from orbit_lite.actors.transactions.fingerprints import Fingerprints
 from orbit_lite.actors.workflows import describing
 from orbit_lite.codec.well_known import Struct
-from orbit_lite.errors import CommitRefused
+from orbit_lite.errors import CommitRefused, IdempotencyKeyReused
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 15), reason="this Python has no frozendict")
@@ -114,6 +115,26 @@ async def test_it_is_a_signal_and_a_steps_result_and_a_step_gets_a_copy():
         run = await node.launch(till.wait)
         await till.go()
         assert await run.result() == repr(({"tea": Decimal(1)}, frozendict(tea=[]), {"tea": float("inf")}))
+
+
+async def total(first, second):
+    return first["tea"] - second["tea"]
+
+
+@virtual_time
+async def test_a_transactions_id_is_not_reused_with_other_frozendicts():
+    one, two = frozendict(tea=1), frozendict(tea=2)
+    async with MemoryNode(actors=[Till]) as node:
+        assert [await node.transact(total, one, two, id="total") for _ in range(2)] == [-1, -1]
+        with pytest.raises(IdempotencyKeyReused):
+            await node.transact(total, two, one, id="total")
+
+
+def test_a_repeat_with_a_frozendict_fits_the_result_that_the_last_release_has_saved():
+    saved = Fingerprints("total", total, [object()]).text.partition("\n")[2]
+    Fingerprints("total", total, [frozendict(tea=1)]).check(f"1{saved}")
+    with pytest.raises(IdempotencyKeyReused):
+        Fingerprints("total", total, [{"tea": 1}]).check(f"1{saved}")
 
 
 def template(name):
