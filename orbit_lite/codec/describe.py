@@ -13,6 +13,7 @@ from typing import Any
 import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec.declarations import Rules, features_of, get, given, is_map_entry, is_repeated, kind_of, option
+from orbit_lite.codec.editions import json_names_of
 from orbit_lite.codec.plan import json_name
 from orbit_lite.errors import quote
 
@@ -61,10 +62,11 @@ class Printer:
         numbers = [get(value, "number", 0) for value in get(enum, "value", ())]
         options = ["allow_alias = true"] if len(set(numbers)) < len(numbers) else []
         body = [f"option {text};" for text in options + _features(enum)]
-        body += [
-            f"{get(value, 'name', '')} = {int(get(value, 'number', 0))}{_options(_deprecation(value))};"
-            for value in get(enum, "value", ())
-        ]
+        json_names = json_names_of(enum)
+        for value in get(enum, "value", ()):
+            name = get(value, "name", "")
+            in_json = [f"(pb.enumvalue.json).string = {_literal(json_names[name])}"] if name in json_names else []
+            body.append(f"{name} = {int(get(value, 'number', 0))}{_options(_deprecation(value) + in_json)};")
         return _block("enum", enum, [*body, *self._reserved(enum, last=0)])
 
     def _body(self, scope: str, message: pb.DescriptorProto) -> Iterator[str]:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, Self, TypeVa
 
 import betterproto
 
+from orbit_lite.codec.enums import name_members
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.nullable import NullableMessage
 from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField
@@ -99,7 +100,9 @@ def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
     return dataclasses.field(default=None if described.optional else empty, metadata=metadata)
 
 
-def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int] = {}) -> Callable[[type[T]], type[T]]:
+def enum(
+    full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int] = {}, json: Mapping[str, str] = {}
+) -> Callable[[type[T]], type[T]]:
     """Return a decorator that records an enum's .proto names, and makes it work with pickle, pydantic and Hypothesis.
 
     The decorator sets the needed methods on the class itself. A new base class would not reach the modules that earlier
@@ -110,16 +113,13 @@ def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int
         names: maps a member's Python name to its .proto name, where the two differ.
         former: maps the names that betterproto's own generator gave the members to their numbers. Saved JSON may still
             use these names.
+        json: maps a member's Python name to its own name in JSON, where the .proto file gives it one.
     """
 
     def declare(cls: Any) -> Any:
-        members = cls._member_map_
-        by_name = {name: cls(number) for name, number in former.items()} | members
-        by_name |= {proto_name: members[name] for name, proto_name in names.items()}
+        name_members(cls, names, json, former)
         additions = {
             "_full_name": full_name,
-            "_proto_names": names,
-            "_by_json_name": by_name,
             "from_string": classmethod(_from_string),
             "__reduce_ex__": _reduce,
             "__repr__": _show,

@@ -25,7 +25,7 @@ OF_STUBS = frozenset({"channel", "timeout", "deadline", "metadata"})
 OF_MODULES = frozenset({"bool", "bytes", "dict", "float", "int", "list", "str"})
 #: Names that an enum member must not have. `is_integer` of later Pythons is included, so all Pythons give one output.
 _OF_ENUMS = frozenset(dir(betterproto.Enum)) | {"is_integer", "mro", "_value_map_", "_member_map_"}
-_OF_OUR_ENUMS = frozenset({"_full_name", "_proto_names", "_by_json_name"})
+_OF_OUR_ENUMS = frozenset({"_full_name", "_proto_names", "_json_names", "_by_json_name"})
 
 
 def distinct(wanted: Mapping[str, str], reserved: Iterable[str] = ()) -> dict[str, str]:

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 import betterproto
 
 from orbit_lite.cli.generator.modules import files_of
-from orbit_lite.cli.generator.schema import EDITION_2024, EDITION_PROTO2
 from orbit_lite.codec import Message, decode, encode
+from orbit_lite.codec.editions import LAST_EDITION, PROTO2
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
 
 _PROTO3_OPTIONAL, _EDITIONS = 1, 2
@@ -44,7 +44,7 @@ def main() -> None:
     """Read a CodeGeneratorRequest from stdin, and write the CodeGeneratorResponse to stdout."""
     if sys.argv[1:] or sys.stdin.isatty():
         sys.exit("this is a plugin of protoc and buf: protoc --orbit-lite_out=OUT_DIR FILE...")
-    response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, EDITION_PROTO2, EDITION_2024)
+    response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, PROTO2, LAST_EDITION)
     try:
         request = decode(_Request, sys.stdin.buffer.read())
         if request.parameter not in ("", "unset=default", "unset=none"):

@@ -29,6 +29,8 @@ from orbit_lite.errors import ConfigurationError, IoError, ParseError, quote
 
 #: Lines of protoc that are shown after a wrong encoding. For UTF-16, it prints one for each character.
 _MOST_FOLLOWING = 10
+#: What protoc says of a file whose edition it does not know.
+_TOO_OLD = "is later than the maximum supported edition"
 
 
 class ToolsMissing(ConfigurationError):
@@ -66,32 +68,45 @@ def generate(
         IoError: a file does not exist.
         ParseError: protoc has failed. The message has protoc's error lines, in the form `file:line:column: …`.
     """
-    protoc = _find_protoc()
+    compilers = _find_protoc()
     found = [_find(source, include) for source in sources]
     problems = encoding_problems(found, include)
     with tempfile.TemporaryDirectory() as folder:
         output = Path(folder, DESCRIPTORS)
-        command = [
-            *protoc,
+        arguments = [
             *(f"--proto_path={os.path.abspath(path)}" for path in include),
             *(f"--descriptor_set_out={output}", "--include_imports", "--include_source_info"),
             *found,
         ]
         if not standalone:
             Path(folder, "library.binpb").write_bytes(library.descriptor_set())
-            command.append("--descriptor_set_in=library.binpb")
-        done = subprocess.run(  # noqa: S603  # no shell; sources are absolute or below orbit/, so none is an option
-            command, cwd=folder, capture_output=True, encoding="utf-8", errors="backslashreplace", check=False
-        )
+            arguments.append("--descriptor_set_in=library.binpb")
+        for protoc in compilers:
+            command = [*protoc, *arguments]
+            done = subprocess.run(  # noqa: S603  # no shell; sources are absolute or below orbit/, so none is an option
+                command, cwd=folder, capture_output=True, encoding="utf-8", errors="backslashreplace", check=False
+            )
+            if _TOO_OLD not in done.stderr:
+                break
         said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if problems:
             said = problems + said[:_MOST_FOLLOWING]
         if done.returncode:
-            said += _advice_on_google_files(done.stderr, include) or _advice_on_imports(done.stderr, found, include)
+            said += (
+                _advice_on_edition(done.stderr)
+                or _advice_on_google_files(done.stderr, include)
+                or _advice_on_imports(done.stderr, found, include)
+            )
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
         names = [_import_name(path, include) for path in found]
         files = files_of(decode(FileSet, output.read_bytes()).file, names, nullable=nullable, standalone=standalone)
         return Generated(files, tuple(said))
+
+
+def _advice_on_edition(errors: str) -> list[str]:
+    """Return a line on a newer protoc if this one is too old for a file, or else no line."""
+    advice = "Put a newer protoc on PATH, with its folder `include`. Edition 2026 needs at least protoc 36"
+    return [advice] if _TOO_OLD in errors else []
 
 
 def _advice_on_google_files(errors: str, include: Sequence[Path]) -> list[str]:
@@ -159,12 +174,13 @@ def _read_set(path: Path) -> bytes:
             raise ParseError(f"{quote(str(path))!r} {error}") from None
 
 
-def _find_protoc() -> list[str]:
-    """Return the command that runs protoc. Raises ToolsMissing."""
-    if find_spec("grpc_tools"):
-        return [sys.executable, "-m", "grpc_tools.protoc"]
+def _find_protoc() -> list[list[str]]:
+    """Return each command that runs a protoc, the preferred one first. Raises ToolsMissing."""
+    commands = [[sys.executable, "-m", "grpc_tools.protoc"]] if find_spec("grpc_tools") else []
     if program := shutil.which("protoc"):
-        return [os.path.abspath(program)]
+        commands.append([os.path.abspath(program)])
+    if commands:
+        return commands
     problem = "the compiler for .proto files is not installed: found neither grpc_tools, nor protoc on PATH"
     if sysconfig.get_config_var("Py_GIL_DISABLED") or sys.implementation.name != "cpython":
         raise ToolsMissing(

@@ -14,12 +14,12 @@ from orbit_lite.cli.generator import library, names
 from orbit_lite.codec import DecodeError, Message, decode, encode
 from orbit_lite.codec.declarations import declared, extensions_of, get, is_map_entry, option
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError, DescriptorPool, FileSet
+from orbit_lite.codec.editions import unhonoured
 from orbit_lite.codec.wire import MAX_FIELD_NUMBER
 from orbit_lite.errors import quote
 
 #: Types whose classes come with the library. The other types of google.protobuf are generated.
 PROVIDED = frozenset({*WELL_KNOWN, "google.protobuf.NullValue"})
-EDITION_PROTO2, EDITION_2023, EDITION_2024 = 998, 1000, 1001
 
 #: The repeated fields of each kind of descriptor, with the numbers by which SourceCodeInfo locates a comment.
 _CHILDREN: dict[type, dict[str, int]] = {
@@ -191,8 +191,8 @@ class Schema:
                 yield symbol.file.name
 
     def _add(self, name: str, file: pb.FileDescriptorProto, *, is_of_library: bool) -> None:
-        if file.syntax not in ("", "proto2", "proto3") and file.edition not in (EDITION_2023, EDITION_2024):
-            raise DescriptorError(f"{quote(name)}: only proto2, proto3 and the editions 2023 and 2024 can be generated")
+        if problem := unhonoured(file):
+            raise DescriptorError(problem)
         package = self.packages.setdefault(file.package, Package(file.package, module_path_of(file.package)))
         package.files.append(name)
         for full_name, item in self._declared_by(name):

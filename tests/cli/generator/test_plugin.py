@@ -109,7 +109,7 @@ def with_extension(**field):
         (with_field(type="TYPE_INT32", name="a b"), "'a b' is not a valid name"),
         ({"package": "../up"}, "is not a package name"),
         ({"enumType": [{"name": "E"}]}, "E has no values"),
-        ({"syntax": "editions", "edition": 1002}, "a.proto: only proto2, proto3 and the editions 2023 and 2024"),
+        ({"syntax": "editions", "edition": 1003}, "a.proto: only proto2, proto3 and the editions 2023, 2024 and 2026"),
         (with_extension(name="a = 1; b"), "is not a valid name"),
         (with_extension(number=0), "e: 0 is not a field number"),
         (with_extension(type=99), "e: no such type"),
