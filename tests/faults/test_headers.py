@@ -242,8 +242,9 @@ async def test_a_request_without_its_pseudo_headers_is_none(serve: Serve, missin
 async def test_a_path_is_matched_exactly_or_not_at_all(serve: Serve, path: str) -> None:
     asked: list[str] = []
 
-    def guard(call: ServerCall[Any, Any]) -> None:
+    def guard(call: ServerCall[Any, Any]) -> bool:
         asked.append(call.method.path)
+        return True
 
     attacked = await serve(guard=guard)
     peer = await attacked.connect()

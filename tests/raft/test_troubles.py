@@ -147,7 +147,7 @@ async def test_members_that_refuse_each_other_say_so_with_the_reason(logged, mon
     monkeypatch.setattr(founding, "_PATIENCE", 0.1)
     config = RaftConfig(election_timeout_min=0.1, election_timeout_max=0.2, heartbeat_interval=0.02)
 
-    def check_token(call) -> None:
+    def check_token(call) -> bool:
         raise Unauthenticated("a token is needed")
 
     async with AsyncExitStack() as stack:

@@ -74,12 +74,12 @@ class Guard:
         self._denials: Counter[str] = Counter()
         self._quiet_until: dict[str, float] = {}
 
-    def __call__(self, call: ServerCall[Any, Any]) -> None:
-        """Check that the caller may call this method. Raises AuthenticationError."""
+    def __call__(self, call: ServerCall[Any, Any]) -> bool:
+        """Return True if the caller may call this method. Otherwise raise AuthenticationError."""
         path, identity = call.method.path, call.peer.identity
         if identity is None:
             if path in self._open:
-                return
+                return True
             call.identity = identity = self._shown(call)
         elif Role.NODE in identity.roles and (client := call.metadata.get(CALLER_METADATA)) is not None:
             call.identity = self._named(call, client)
@@ -87,6 +87,7 @@ class Guard:
             wanted = " or ".join(role.value for role in Role if role in self._methods.get(path, ()))
             text = f"{quote(identity.name)} needs the role {wanted}" if wanted else "no role may call this method"
             raise self._denied(call, text, identity)
+        return True
 
     def _paths(self, roles: frozenset[Role]) -> frozenset[str]:
         """Return the methods that an identity with these roles may call."""

@@ -79,7 +79,7 @@ def test_nobody_is_told_to_start_a_node_for_a_server_that_is_down(orbit, command
 
 
 async def test_the_hint_for_a_server_that_shuts_down_names_no_node(orbit):
-    def refuse(call) -> None:
+    def refuse(call) -> bool:
         raise DrainingError("the server is shutting down")
 
     async with Server(reflection_services([]), guard=refuse) as server:

@@ -127,9 +127,10 @@ async def awaits_its_mail():
 def crashes():
     os._exit(3)
 
-def guard(call) -> None:
+def guard(call) -> bool:
     if "token" not in call.metadata:
         raise Unauthenticated("no token")
+    return True
 
 @asynccontextmanager
 async def announce(call):

@@ -26,14 +26,16 @@ def is_good(call, expected="sesame"):
     return call.metadata.get("token") == expected
 
 
-def check(call, expected="sesame") -> None:
+def check(call, expected="sesame") -> bool:
     if not is_good(call, expected):
         raise Unauthenticated("a token is needed")
+    return True
 
 
-async def check_later(call: "ImportedOnlyForTypeCheckers") -> "None":  # noqa: F821
+async def check_later(call: "ImportedOnlyForTypeCheckers") -> "bool":  # noqa: F821
     await asyncio.sleep(0)
     check(call)
+    return True
 
 
 async def is_good_later(call):
@@ -49,7 +51,7 @@ def logged(guard):
 
 
 def false_without_token(guard):
-    @functools.wraps(guard)  # it copies `-> None`
+    @functools.wraps(guard)
     def wrapper(call):
         return "token" in call.metadata and guard(call)
 
@@ -57,11 +59,13 @@ def false_without_token(guard):
 
 
 class Checker:
-    def __call__(self, call) -> None:
+    def __call__(self, call) -> bool:
         check(call)
+        return True
 
-    async def check(self, call) -> None:
+    async def check(self, call) -> bool:
         check(call)
+        return True
 
 
 GUARDS = {
@@ -256,22 +260,47 @@ asyncio.run(main())
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["PERMISSION_DENIED", "True"]
 
 
-def undeclared(call):
-    if "token" not in call.metadata:
-        raise Unauthenticated("a token is needed")
+def declared(call) -> None:
+    token = call.metadata.get("token")
+    return token and token == "sesame"
 
 
-class Undeclared:
-    async def __call__(self, call):
-        undeclared(call)
+async def declared_later(call: "ImportedOnlyForTypeCheckers") -> "None":  # noqa: F821
+    declared(call)
 
 
-@pytest.mark.parametrize("guard", [undeclared, functools.partial(undeclared), Undeclared(), Undeclared().__call__])
+class Declared:
+    async def __call__(self, call) -> None:
+        declared(call)
+
+
+DECLARED = {
+    "function": declared,
+    "async, in quotes": declared_later,
+    "partial": functools.partial(declared),
+    "object": Declared(),
+    "method": Declared().__call__,
+    "decorated": false_without_token(declared),
+    "in a thread": in_thread(declared),
+}
+
+
+@pytest.mark.parametrize("shape", DECLARED)
 @pytest.mark.parametrize("server", [*SERVERS, "AsgiServer"])
-async def test_a_guard_that_can_never_admit_is_refused_at_the_start(server, guard):
+async def test_a_guard_that_is_declared_none_is_refused_at_the_start(server, shape):
     make = SERVERS.get(server, lambda guard: AsgiServer([Generated()], guard=guard))
-    with pytest.raises(ConfigurationError, match=r"(?i)undeclared.* would refuse every call.*`-> None`"):
-        make(guard)
+    with pytest.raises(ConfigurationError, match=r"(?i)declared.* is declared `-> None`.*`-> bool`.*`return True`"):
+        make(DECLARED[shape])
+
+
+@pytest.mark.parametrize("server", SERVERS)
+async def test_a_guard_without_a_result_admits_nobody_and_the_log_says_why(server, caplog):
+    def forgetful(call):
+        check(call)
+
+    assert await admitted_tokens(SERVERS[server](forgetful)) == []
+    (warning,) = caplog.messages
+    assert "forgetful has returned None, which refuses the call. Return True" in warning
 
 
 @pytest.mark.parametrize("server", SERVERS)
@@ -282,5 +311,4 @@ async def test_a_guard_that_returns_a_user_refuses_and_the_log_says_why_once(ser
     assert await admitted_tokens(SERVERS[server](user_of)) == []
     (warning,) = caplog.messages
     assert "user_of has returned an object of class str, which refuses the call" in warning
-    assert "Do not annotate it with `-> None`" in warning  # that would admit the callers for whom it finds no user
     assert "secret-ada" not in warning

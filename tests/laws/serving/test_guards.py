@@ -49,14 +49,6 @@ async def test_a_guard_decides_on_each_kind_of_method(cell, kind):
     await check_verdicts(cell, kind, ["coroutine", "plain"], ["raise", "False", "None", "True"])
 
 
-async def test_none_admits_if_the_guard_is_declared_so(cell):
-    for form, verdict in product(["plain", "coroutine"], STATUSES):
-        metadata = {"id": next(ids), "service": form, "verdict": verdict}
-        outcome = await cell.call(path="/laws.Declared/UNARY_UNARY", metadata=metadata)
-        assert outcome.status == ("OK" if verdict == "None" else STATUSES[verdict]), (form, verdict)
-        assert bool(events_of(cell.served, metadata["id"])) is (outcome.status == "OK")
-
-
 @pytest.mark.slow
 async def test_each_verdict_means_the_same_in_each_form(cell):
     await check_verdicts(cell, UNARY, DECIDING, STATUSES)

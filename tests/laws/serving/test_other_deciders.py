@@ -24,13 +24,14 @@ NODE, ACCOUNT = NodeId("n1"), AddressableReference.of("Account", "a")
 FULL = "needs the full install"
 
 
-def raises(*_, **__) -> None:
+def raises(*_, **__) -> bool:
     raise AuthenticationError("not for you")
 
 
-async def coroutine(*_, **__) -> None:
+async def coroutine(*_, **__) -> bool:
     await asyncio.sleep(0)
     raises()
+    return True
 
 
 def generator(*_, **__):
@@ -147,18 +148,12 @@ async def test_a_plain_result_decides(decider, authority):
 
 
 @pytest.mark.parametrize("decider", [admit, allow_on_stream, allow])
-async def test_none_admits_only_if_it_is_declared(decider):
-    def undeclared(*_):
+async def test_a_function_that_is_declared_none_is_refused_at_the_start(decider):
+    def declared(*_) -> None:
         pass
 
-    for result in [True, *REFUSING]:
-
-        def declared(*_, result=result) -> None:
-            return result
-
-        assert await decider(declared, None) is (result is None or result is True), result
-    with pytest.raises(ConfigurationError, match="undeclared would refuse every call"):
-        await decider(undeclared, None)
+    with pytest.raises(ConfigurationError, match="declared is declared `-> None`"):
+        await decider(declared, None)
 
 
 @pytest.mark.parametrize("form", FORMS)

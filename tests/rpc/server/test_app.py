@@ -21,9 +21,10 @@ class Echo:
         return dict.fromkeys((ECHO, CHECK), Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes))
 
 
-def check_token(call) -> None:
+def check_token(call) -> bool:
     if "token" not in call.metadata:
         raise Unauthenticated("no token")
+    return True
 
 
 async def ask(channel, path, request=b"a", **metadata):

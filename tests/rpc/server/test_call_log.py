@@ -15,9 +15,10 @@ from tests.rpc.web.hosting import both_carriers
 LOGGER = "orbit_lite.calls.server"
 
 
-def guard(call) -> None:
+def guard(call) -> bool:
     if call.metadata["authorization"] != "secret":
         raise Unauthenticated(f"wrong token {call.metadata['authorization']}")
+    return True
 
 
 async def handle(call):

@@ -123,8 +123,9 @@ def as_shown_of_a_thread(line):
     ],
 )
 async def test_a_call_shows_its_line_and_its_facts_but_no_content(open_stuck, name, cardinality, received, sent):
-    def guard(call) -> None:
+    def guard(call) -> bool:
         call.identity = SimpleNamespace(name="ada", token="secret")
+        return True
 
     service, server = await open_stuck(name, cardinality, requests=received, guard=guard)
     await until(lambda: service.lines)

@@ -126,9 +126,10 @@ async def test_a_services_own_guard_is_asked_before_its_requests_are_decoded() -
             return {f"/test.{self.name}/Call": Handler(echo_one, Cardinality.UNARY_UNARY, StringValue, StringValue)}
 
     class Guarded(Service):
-        def __guard__(self, call: ServerCall[Any, Any]) -> None:
+        def __guard__(self, call: ServerCall[Any, Any]) -> bool:
             if "key" not in call.metadata:
                 raise PermissionDenied(f"no key for {call.method.path}")
+            return True
 
     class Raw:
         """A request that no decoder takes."""

@@ -24,8 +24,9 @@ async def factory(request):
 async def test_guard_interceptor_and_handler_have_one_task_that_ends_with_the_call(serve, factory, cardinality, waits):
     seen, ended = {}, asyncio.Queue()
 
-    def note(call) -> None:
+    def note(call) -> bool:
         seen.setdefault(asyncio.current_task(), []).append(call.metadata["number"])
+        return True
 
     @asynccontextmanager
     async def interceptor(call):

@@ -99,9 +99,10 @@ async def test_every_kind_of_channel_calls(host, channel):
 
 
 async def test_a_retry_policy_retries_an_immediate_error():
-    def guard(call) -> None:
+    def guard(call) -> bool:
         if "grpc-previous-rpc-attempts" not in call.metadata:
             raise Unavailable("not yet")
+        return True
 
     backoff = {"initialBackoff": "0.001s", "maxBackoff": "1s", "backoffMultiplier": 1}
     policy = {"maxAttempts": 2, "retryableStatusCodes": ["UNAVAILABLE"], **backoff}

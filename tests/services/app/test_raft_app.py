@@ -176,9 +176,10 @@ async def test_serve_has_probes_reflection_and_metrics_and_lets_a_write_finish_a
     address, metrics = (f"127.0.0.1:{reserve_port()}" for _ in range(2))
     has_arrived, may_go = asyncio.Event(), asyncio.Event()
 
-    async def hold(call) -> None:
+    async def hold(call) -> bool:
         has_arrived.set()
         await may_go.wait()
+        return True
 
     app = app_of(certified, wrap=lambda service: ServerApp([service], guard=hold))
     serving = asyncio.create_task(app.serve(address, metrics=metrics))

@@ -238,9 +238,10 @@ async def test_a_hanging_thread_is_found_and_does_not_hold_up_the_check():
 
 
 async def test_the_guard_of_an_app_gets_the_metadata_and_its_crash_is_found():
-    def guard(call) -> None:
+    def guard(call) -> bool:
         if call.metadata["token"] != "sesame":
             raise Unauthenticated("wrong token")
+        return True
 
     app = ServerApp([service_of(echo)], guard=guard)
     await check_services(app, examples=2, metadata={"token": "sesame"})

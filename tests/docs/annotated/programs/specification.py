@@ -248,7 +248,7 @@ async def failures() -> None:
     refusals: list[OrbitError] = [Unavailable("not yet") for _ in range(4)]
     refusals.append(PermissionDenied("never"))
 
-    def refuse(call: ServerCall) -> None:
+    def refuse(call: ServerCall) -> bool:
         raise refusals.pop(0)
 
     config = TransportConfig(retry_attempts=3, retry_backoff_initial=timedelta(milliseconds=1))

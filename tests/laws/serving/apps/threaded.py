@@ -68,8 +68,9 @@ class Bare(Probe):
         return Note()
 
 
-def remember_user(call) -> None:
+def remember_user(call) -> bool:
     user.set(call.metadata.get("user"))
+    return True
 
 
 app = ServerApp([Threaded(), Bare()], guard=remember_user, config=ServerConfig(max_threads=1, cancel_grace=0.2))

@@ -170,9 +170,10 @@ class Eager(Host):
 
 @needs.fast_paths
 async def test_rules_also_hold_for_calls_that_begin_at_once(connect: Any) -> None:
-    def allow(actor: str, method: str) -> None:
+    def allow(actor: str, method: str) -> bool:
         if (actor, method) == ("Here", "secret"):
             raise AuthenticationError("not for you", code=Status.PERMISSION_DENIED)
+        return True
 
     host = Eager()
     channel = await connect(ActorsService(HERE, host, host, allow))
