@@ -84,7 +84,7 @@ def checking_decoder_of(
 
     def decode_one(data: bytes) -> M:
         size = len(data)
-        if check is not None and size > harmless_size:
+        if size > harmless_size and check is not None:
             check(data)
         try:
             return read(data, 0, size, depth)  # type: ignore[no-any-return]  # an M
