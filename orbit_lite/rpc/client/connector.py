@@ -48,6 +48,7 @@ class Connector(Caller):
         self.connections_made = 0
         self.dialling: asyncio.Future[Connection] | None = None
         self.is_closed = False
+        self._claim = dialer.claim
         self._redial = Redial(Backoff(options.get("redial_initial", 1.0)))
         self._has_to_last = 0.0  # if the connection ends before this loop time, that counts as a failed dial
         self._failure = ""  # why there is no connection now
@@ -65,13 +66,13 @@ class Connector(Caller):
 
     def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
         connection = self.connection
-        if connection is None or not self.dialer.claim.is_here():
+        if connection is None or not self._claim.is_here():
             return None
         return connection.open_at_once(headers, data, expires, self.target.max_reply_size)
 
     def catching_up(self, now: float, expires: float) -> Awaitable[None] | None:
         connection = self.connection
-        if connection is None or not self.dialer.claim.is_here():
+        if connection is None or not self._claim.is_here():
             return None
         return connection._catch_up.wait(expires)
 
@@ -111,7 +112,7 @@ class Connector(Caller):
 
     def _claim_loop(self) -> None:
         """Prepare the channel for the running event loop. Raises ConfigurationError if another open loop uses it."""
-        if not self.is_closed and self.dialer.claim.take():
+        if not self.is_closed and self._claim.take():
             self._drop_remains()
         if self.connection is not None and self.connection.has_left:  # it belongs to the parent of this process
             self._left(self.connection)
@@ -148,7 +149,7 @@ class Connector(Caller):
             # The dial runs in its own context, since the connection outlives the call that caused it.
             self.dialling = future_of(self._dial(delay), name=f"dial {self.endpoint}", context=Context())
             cancel_before_close(self.dialling).add_done_callback(self._dialled)
-            self.dialer.claim.keep_during(self.dialling)
+            self._claim.keep_during(self.dialling)
         dialling = self.dialling
         await self._dial_ended.wait()  # cancelling this wait does not cancel the dial, which others may need
         if dialling.cancelled():  # by `close`, or by `asyncio.run`, whose cancelled tasks may still make calls
@@ -202,7 +203,7 @@ class Connector(Caller):
     def close(self) -> None:
         """Begin to close the connection. Running calls fail with Cancelled, later ones with ConnectError."""
         self.is_closed = True
-        if self.dialer.claim.has_remains:
+        if self._claim.has_remains:
             self._drop_remains()
         if self.dialling is not None:
             self.dialling.cancel()
