@@ -61,7 +61,7 @@ def test_loops_in_a_row_need_no_more_read_buffers_but_open_loops_share_none():
 @pytest.mark.parametrize("can_peek", [True, False])
 def test_unread_data_is_noticed_and_left_in_the_socket(monkeypatch, can_peek):
     if not can_peek:  # as on GraalPy
-        monkeypatch.delattr(socket, "MSG_PEEK")
+        monkeypatch.setattr("orbit_lite.rpc.link.sockets.PEEK_FLAG", None)
     ours, theirs = socket.socketpair()
     with ours, theirs:
         transport = asyncio.BaseTransport({"socket": ours})
