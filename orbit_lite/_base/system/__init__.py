@@ -20,6 +20,7 @@ __all__ = [
     "IS_PYODIDE",
     "IS_WINDOWS",
     "PATIENCE",
+    "PEEK_FLAG",
     "PROBE_IDLE_OPTION",
     "PROBE_INTERVAL_OPTION",
     "USER_TIMEOUT_OPTION",
@@ -43,7 +44,7 @@ PROBE_INTERVAL_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPINTVL", None
 #: The TCP option for the milliseconds after which Linux gives up a peer that acknowledges nothing.
 USER_TIMEOUT_OPTION: Final[int | None] = getattr(socket, "TCP_USER_TIMEOUT", None)
 #: The flag by which a read leaves the data in the socket. GraalPy has none, and would ignore its number.
-PEEK_FLAG: int | None = getattr(socket, "MSG_PEEK", None)
+PEEK_FLAG: Final[int | None] = getattr(socket, "MSG_PEEK", None)
 #: tcpi_last_data_sent, tcpi_last_ack_recv and tcpi_notsent_bytes of Linux's `struct tcp_info`.
 _TCP_INFO = struct.Struct("=44xI8xI84xI")
 
