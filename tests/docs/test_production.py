@@ -103,11 +103,12 @@ async def test_the_endless_stream_ends_well_at_the_drain(serve):
         assert await asyncio.to_thread(served.process.wait, PATIENCE) == 0
 
 
-async def test_the_greeter_behind_a_call_limit_serves_more_calls_than_it_has_connections(serve, database_url):
+async def test_the_greeter_behind_a_call_limit_serves_more_calls_than_it_has_connections(serve, postgres):
     psycopg = pytest.importorskip("psycopg")
     pytest.importorskip("psycopg_pool")
-    with psycopg.connect(database_url, autocommit=True) as database:
-        database.execute("CREATE TABLE IF NOT EXISTS visits (name text)")
-    with serve("counting:app", DATABASE_URL=database_url) as served:
+    with psycopg.connect(postgres.url, autocommit=True) as database:
+        database.execute("CREATE SCHEMA IF NOT EXISTS counting")
+        database.execute("CREATE TABLE IF NOT EXISTS counting.visits (name text)")
+    with serve("counting:app", DATABASE_URL=postgres.url, PGOPTIONS="-c search_path=counting") as served:
         await asyncio.gather(*(call(served, GREET) for _ in range(30)))
         assert served.stop() == 0
