@@ -37,6 +37,7 @@ BACK_REFERENCES = {
     ("node.admin.page.application", "node.admin.visibility"),
     ("actors.values.classes", "actors.values.build"),
     ("actors.values.models", "actors.values.build"),
+    ("rpc._stubs", "rpc.client.blocking"),
     ("rpc.client.balance.member", "rpc.client.balance.group"),
     ("rpc.client.pool", "rpc.client.balance.group"),
     ("rpc.link.exchange", "rpc.link.connection"),

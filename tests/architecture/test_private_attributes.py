@@ -15,7 +15,7 @@ NETWORK = ("rpc", "raft", "services", "node/services")
 COMPUTED = "_…"
 #: The only exception, as a file and an attribute. A blocking upload replaces the sender of a stub that it has made for
 #: one call. betterproto's stubs have no argument for that, and a derived class would break the program's own classes.
-STUB_SENDER = (PACKAGE / "rpc/client/blocking.py", "_send_messages")
+STUB_SENDER = (PACKAGE / "rpc/client/watched.py", "_send_messages")
 
 
 def writes(nodes):

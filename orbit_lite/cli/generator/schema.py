@@ -68,7 +68,7 @@ class Package:
         path: the parts of the module's path in the output folder.
         files: the names of the .proto files that contribute to the module.
         declarations: the descriptors of its messages, enums, services and extensions, by full name.
-        classes: the Python names of classes, by full name. A service has two keys, which end in .Stub and .Base.
+        classes: the Python names of classes, by full name. A service's keys end in .Stub, .BlockingStub and .Base.
         extensions: the Python names of extensions, by full name.
         of_library: the keys of `declarations` and `classes` whose classes are taken from orbit_proto.
         children: the names of its subpackages, which become attributes of the module.
@@ -213,16 +213,22 @@ class Schema:
                     raise DescriptorError(f"the packages {package.name} and {other.name} would be the same module")
                 package.children.add(other.path[depth])
         wanted: dict[str, str] = {}
-        extensions = []
+        extensions, blocking_keys = [], []
         for full_name, item in package.declarations.items():
             name = full_name.removeprefix(scope)
             if isinstance(item, pb.FieldDescriptorProto):
                 extensions.append(name)
             else:
                 wanted |= {part: names.of_class(part) for part in _classes_of(name, item)}
-        package.classes = {scope + name: cls for name, cls in names.distinct(wanted, package.children).items()}
+            if isinstance(item, pb.ServiceDescriptorProto):
+                blocking_keys.append(f"{name}.BlockingStub")
+        # Blocking stubs choose last, so that every other class has the name that betterproto's generator gives it.
+        blocking = {key: wanted.pop(key) for key in blocking_keys}
+        chosen = names.distinct(wanted, package.children)
+        chosen |= names.distinct(blocking, {*package.children, *chosen.values()})
+        package.classes = {scope + name: cls for name, cls in chosen.items()}
         taken = {*package.children, *package.classes.values()}
-        package.extensions = {scope + name: chosen for name, chosen in names.of_extensions(extensions, taken).items()}
+        package.extensions = {scope + name: one for name, one in names.of_extensions(extensions, taken).items()}
 
 
 def module_path_of(package: str) -> tuple[str, ...]:
@@ -239,9 +245,10 @@ def is_in_betterproto(full_name: str) -> bool:
 def _classes_of(name: str, item: Any) -> tuple[str, ...]:
     """Return the keys under which `Package.classes` lists the classes that are generated for a declaration.
 
-    A message or an enum has one class. A service has two: its stub and its base class.
+    A message or an enum has one class. A service has three: its two stubs and its base class.
     """
-    return (f"{name}.Stub", f"{name}.Base") if isinstance(item, pb.ServiceDescriptorProto) else (name,)
+    is_service = isinstance(item, pb.ServiceDescriptorProto)
+    return (f"{name}.Stub", f"{name}.BlockingStub", f"{name}.Base") if is_service else (name,)
 
 
 def _paths(descriptor: Any, path: tuple[int, ...], scope: str) -> Iterator[tuple[tuple[int, ...], str]]:

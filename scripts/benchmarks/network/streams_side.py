@@ -324,7 +324,7 @@ class ThreadedOrbitClient(ThreadedClient, OrbitClient):
         }
         options = choices.get(os.environ[CHANNEL], {})
         channel = await self.closing.enter_async_context(BlockingChannel(HOST, port, ssl=self.context, **options))
-        return channel.stub(self.feed.FeedStub)
+        return self.feed.FeedBlockingStub(channel)
 
 
 # ---------------------------------------------------------------- grpcio

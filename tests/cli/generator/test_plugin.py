@@ -45,6 +45,7 @@ def test_the_plugin_gives_the_names_of_betterprotos_generator(tmp_path, monkeypa
     response = decode(plugin._Response, subprocess.check_output(command, input=request))
     (tmp_path / "new.py").write_bytes({Path(file.name): file.content for file in response.file}[MODULE])
     new, old = load(tmp_path / "new.py", "new", monkeypatch), load(CODEC / "gen/features.py", "old", monkeypatch)
+    assert offers(new.pop("FeaturesBlockingStub")) == offers(old["FeaturesStub"])  # betterproto has none
     assert {name: offers(cls) for name, cls in new.items()} == {name: offers(cls) for name, cls in old.items()}
     assert encode(new["Scalars"](int32=300, string="é")) == encode(old["Scalars"](int32=300, string="é"))
 

@@ -5,7 +5,7 @@ A further client or stub is one more entry of `CLIENTS`.
 
 import asyncio
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import partial, partialmethod
 
 import betterproto
 from betterproto.lib.google.protobuf import BytesValue
@@ -14,6 +14,7 @@ from grpclib.const import Handler
 import orbit_lite.grpcio as grpc
 from orbit_lite import rpc
 from orbit_lite.codec import ServiceStub
+from orbit_lite.rpc._stubs import BlockingServiceStub
 from tests.laws.neighbours.scene import KINDS, PATHS, RETRY, Echo
 
 QUICK = rpc.TransportConfig(retry_backoff_initial=0.001)
@@ -83,6 +84,35 @@ class Checking(generated(ServiceStub)):
     async def stream_stream(self, requests, **options):
         async for reply in super().stream_stream(self._checked(requests), **options):
             yield reply
+
+
+class Plain(generated(ServiceStub)):
+    """A user's subclass whose plain methods return what the inherited ones make."""
+
+    def unary_unary(self, request, **options):
+        return self._unary_unary(PATHS["unary_unary"], request, BytesValue, **options)
+
+    def unary_stream(self, request, **options):
+        return super().unary_stream(request, **options)
+
+    def stream_unary(self, requests, **options):
+        return super().stream_unary(requests, **options)
+
+    def stream_stream(self, requests, **options):
+        return super().stream_stream(requests, **options)
+
+
+class Typed(BlockingServiceStub):
+    """A blocking stub as the generator writes it."""
+
+    _async_stub = generated(ServiceStub)
+
+    def _make(self, kind, request, *, timeout=None, deadline=None, metadata=None):
+        return getattr(self, f"_{kind}")(getattr(self._async_stub, kind), request, timeout, deadline, metadata)
+
+    unary_unary, unary_stream, stream_unary, stream_stream = map(
+        partialmethod, [_make] * 4, ["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
+    )
 
 
 STUBS = {"ours": generated(ServiceStub), "betterproto": generated(betterproto.ServiceStub), "subclass": Checking}
@@ -164,7 +194,9 @@ async def blocking(service, stub):
     opened = await service.enter_async_context(rpc.BlockingChannel.from_url(service.address))
     if stub == "grpcio":
         return partial(in_a_thread, partial(grpcio_method, opened))
-    return partial(in_a_thread, partial(getattr, opened.stub(STUBS[stub])))
+    if stub == "typed":
+        return partial(in_a_thread, partial(getattr, Typed(opened)))
+    return partial(in_a_thread, partial(getattr, opened.stub({**STUBS, "plain": Plain}[stub])))
 
 
 async def grpcio(service, _):
@@ -185,14 +217,14 @@ CLIENTS = {
     "pool": (pool, WAYS),
     "balanced": (balanced, WAYS),
     "hedged": (partial(balanced, service_config={"methodConfig": [{"name": [{}], "hedgingPolicy": HEDGING}]}), WAYS),
-    "blocking": (blocking, [*STUBS, "grpcio"]),
+    "blocking": (blocking, [*STUBS, "typed", "plain", "grpcio"]),
     "grpcio": (grpcio, ["grpcio"]),
     "aio": (aio, ["grpcio"]),
 }
 RETRYING = ["pool", "balanced", "hedged"]
 
 
-def cells(kinds, stubs=(*WAYS, "grpcio")):
+def cells(kinds, stubs=(*WAYS, "typed", "plain", "grpcio")):
     """Return each client, stub and kind that go together: gRPC-Web carries no stream of requests."""
     return [
         (client, stub, kind)

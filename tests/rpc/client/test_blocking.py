@@ -540,7 +540,7 @@ def test_awaiting_a_stub_on_a_blocking_channel_is_refused(channel: BlockingChann
     async def main() -> None:
         await EchoStub(channel).say(StringValue("a"))  # type: ignore[arg-type]
 
-    with pytest.raises(ConfigurationError, match=r"channel\.call"):
+    with pytest.raises(ConfigurationError, match=r"BlockingStub, or channel\.stub"):
         asyncio.run(main())
 
 

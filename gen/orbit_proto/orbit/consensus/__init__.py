@@ -118,6 +118,38 @@ class RaftConsensusStub(_orbit.ServiceStub):
         }
 
 
+class RaftConsensusBlockingStub(_stubs.BlockingServiceStub):
+    """Raft, figure 2. Node ids are text: "(namespace:key)"."""
+
+    _async_stub = RaftConsensusStub
+
+    def request_vote(
+        self,
+        vote_request_proto: 'VoteRequestProto',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'VoteResponseProto':
+        return self._unary_unary(RaftConsensusStub.request_vote, vote_request_proto, timeout, deadline, metadata)
+
+    def append_entries(
+        self,
+        append_entries_request_proto: 'AppendEntriesRequestProto',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'AppendEntriesResponseProto':
+        return self._unary_unary(
+            RaftConsensusStub.append_entries,
+            append_entries_request_proto,
+            timeout,
+            deadline,
+            metadata,
+        )
+
+
 class RaftConsensusBase(_orbit.ServiceBase):
     """Raft, figure 2. Node ids are text: "(namespace:key)"."""
 

@@ -16,6 +16,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc as _rpc
 import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
@@ -117,6 +118,42 @@ class ConnectionServiceStub(_orbit.ServiceStub):
                 ConnectionInfoResponseProto,
             ),
         }
+
+
+class ConnectionServiceBlockingStub(_stubs.BlockingServiceStub):
+    _async_stub = ConnectionServiceStub
+
+    def open_stream(
+        self,
+        message_proto_iterator: '_typing.Iterable[MessageProto]',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> '_rpc.Replies[MessageProto]':
+        return self._stream_stream(
+            ConnectionServiceStub.open_stream,
+            message_proto_iterator,
+            timeout,
+            deadline,
+            metadata,
+        )
+
+    def get_connection_info(
+        self,
+        connection_info_request_proto: 'ConnectionInfoRequestProto',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'ConnectionInfoResponseProto':
+        return self._unary_unary(
+            ConnectionServiceStub.get_connection_info,
+            connection_info_request_proto,
+            timeout,
+            deadline,
+            metadata,
+        )
 
 
 class ConnectionServiceBase(_orbit.ServiceBase):
@@ -236,6 +273,30 @@ class HealthServiceStub(_orbit.ServiceStub):
                 HealthCheckResponse,
             ),
         }
+
+
+class HealthServiceBlockingStub(_stubs.BlockingServiceStub):
+    _async_stub = HealthServiceStub
+
+    def check(
+        self,
+        health_check_request: 'HealthCheckRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'HealthCheckResponse':
+        return self._unary_unary(HealthServiceStub.check, health_check_request, timeout, deadline, metadata)
+
+    def watch(
+        self,
+        health_check_request: 'HealthCheckRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> '_rpc.Replies[HealthCheckResponse]':
+        return self._unary_stream(HealthServiceStub.watch, health_check_request, timeout, deadline, metadata)
 
 
 class HealthServiceBase(_orbit.ServiceBase):

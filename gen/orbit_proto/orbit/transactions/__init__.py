@@ -317,6 +317,78 @@ class TransactionServiceStub(_orbit.ServiceStub):
         }
 
 
+class TransactionServiceBlockingStub(_stubs.BlockingServiceStub):
+    """Two-phase commit among actors. Node ids are text: "(namespace:key)". All times are in milliseconds,
+    points in time since the Unix epoch.
+    """
+
+    _async_stub = TransactionServiceStub
+
+    def send_transaction_message(
+        self,
+        transaction_message_request: 'TransactionMessageRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'TransactionMessageResponse':
+        return self._unary_unary(
+            TransactionServiceStub.send_transaction_message,
+            transaction_message_request,
+            timeout,
+            deadline,
+            metadata,
+        )
+
+    def broadcast_transaction_message(
+        self,
+        broadcast_message_request: 'BroadcastMessageRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'BroadcastMessageResponse':
+        return self._unary_unary(
+            TransactionServiceStub.broadcast_transaction_message,
+            broadcast_message_request,
+            timeout,
+            deadline,
+            metadata,
+        )
+
+    def transaction_health_check(
+        self,
+        health_check_request: 'HealthCheckRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'HealthCheckResponse':
+        return self._unary_unary(
+            TransactionServiceStub.transaction_health_check,
+            health_check_request,
+            timeout,
+            deadline,
+            metadata,
+        )
+
+    def get_transaction_status(
+        self,
+        transaction_status_request: 'TransactionStatusRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'TransactionStatusResponse':
+        return self._unary_unary(
+            TransactionServiceStub.get_transaction_status,
+            transaction_status_request,
+            timeout,
+            deadline,
+            metadata,
+        )
+
+
 class TransactionServiceBase(_orbit.ServiceBase):
     """Two-phase commit among actors. Node ids are text: "(namespace:key)". All times are in milliseconds,
     points in time since the Unix epoch.

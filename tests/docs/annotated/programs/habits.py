@@ -8,7 +8,7 @@ from datetime import timedelta
 from hmac import compare_digest
 from typing import assert_type
 
-from notes_proto.notes import Count, Note, NotesBase, NotesStub
+from notes_proto.notes import Count, Note, NotesBase, NotesBlockingStub, NotesStub
 
 from orbit_lite import (
     BlockingChannel,
@@ -111,6 +111,10 @@ def use_blocking(address: str) -> None:
         assert channel.stub(NotesStub).clear() == Empty()
         with channel.call(stub.list) as notes:
             assert next(notes).text == "again"
+        blocking = NotesBlockingStub(channel, timeout=MINUTE)
+        assert assert_type(blocking.clear(), Empty) == Empty()
+        with blocking.list(metadata={"x-user": "ada"}) as notes:
+            assert assert_type(next(notes), Note).text == "again"
 
 
 async def main() -> None:
@@ -135,6 +139,16 @@ class Mistaken(NotesBase):
 
     async def upload(self, requests: AsyncIterator[Note]) -> None:  # wrong
         pass
+
+
+def blocking_mistakes(stub: NotesBlockingStub, channel: Channel) -> None:
+    stub.ad(Note())  # wrong
+    stub.add(Count())  # wrong
+    stub.add(Note(), timeuot=1)  # wrong
+    print(stub.add(Note()).text)  # wrong
+    stub.upload(Note())  # wrong
+    print(next(stub.chat([Note()])).text)  # wrong
+    NotesBlockingStub(channel)  # wrong
 
 
 async def mistakes(stub: NotesStub, channel: BlockingChannel) -> None:

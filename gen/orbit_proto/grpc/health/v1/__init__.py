@@ -11,6 +11,7 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc as _rpc
 import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
@@ -123,6 +124,42 @@ class HealthStub(_orbit.ServiceStub):
                 HealthCheckResponse,
             ),
         }
+
+
+class HealthBlockingStub(_stubs.BlockingServiceStub):
+    """The gRPC Health Checking Protocol, with List of gRFC A90."""
+
+    _async_stub = HealthStub
+
+    def check(
+        self,
+        health_check_request: 'HealthCheckRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'HealthCheckResponse':
+        return self._unary_unary(HealthStub.check, health_check_request, timeout, deadline, metadata)
+
+    def list(
+        self,
+        health_list_request: 'HealthListRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'HealthListResponse':
+        return self._unary_unary(HealthStub.list, health_list_request, timeout, deadline, metadata)
+
+    def watch(
+        self,
+        health_check_request: 'HealthCheckRequest',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> '_rpc.Replies[HealthCheckResponse]':
+        return self._unary_stream(HealthStub.watch, health_check_request, timeout, deadline, metadata)
 
 
 class HealthBase(_orbit.ServiceBase):

@@ -10,6 +10,8 @@ import grpclib as _grpclib
 import grpclib.const as _const
 import orbit_lite.codec.generated as _orbit
 import orbit_lite.config as _config
+import orbit_lite.rpc as _rpc
+import orbit_lite.rpc._stubs as _stubs
 import typing as _typing
 
 
@@ -101,6 +103,26 @@ class ServerReflectionStub(_orbit.ServiceStub):
                 ServerReflectionResponse,
             ),
         }
+
+
+class ServerReflectionBlockingStub(_stubs.BlockingServiceStub):
+    _async_stub = ServerReflectionStub
+
+    def server_reflection_info(
+        self,
+        server_reflection_request_iterator: '_typing.Iterable[ServerReflectionRequest]',
+        *,
+        timeout: '_config.Duration | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> '_rpc.Replies[ServerReflectionResponse]':
+        return self._stream_stream(
+            ServerReflectionStub.server_reflection_info,
+            server_reflection_request_iterator,
+            timeout,
+            deadline,
+            metadata,
+        )
 
 
 class ServerReflectionBase(_orbit.ServiceBase):

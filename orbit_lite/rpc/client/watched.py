@@ -1,0 +1,74 @@
+"""The channel and the stub on which one blocking call runs. Each call has its own, since threads share a stub."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import betterproto
+
+from orbit_lite.codec import ServiceStub
+from orbit_lite.rpc.client.call import ClientCall, is_wrapped
+from orbit_lite.rpc.client.handover import FromThread
+from orbit_lite.rpc.client.inner_channel import AsyncChannel
+from orbit_lite.rpc.wire.serialization import encoder
+
+R = TypeVar("R")
+
+#: The methods by which stubs pass their requests to a call without looking at them.
+_PLAIN_SENDERS = (ServiceStub._send_messages, betterproto.ServiceStub._send_messages)
+#: The attributes of a stub that `twin_of` sets by the constructor.
+_OF_EACH_CALL = frozenset({"channel", "timeout", "deadline", "metadata", "_whole", "_first_channel"})
+
+
+class Watched:
+    """Wraps a channel for one call of a stub, to get hold of the `ClientCall`, which the stub does not expose."""
+
+    def __init__(self, channel: AsyncChannel) -> None:
+        self.channel = channel
+        self.unary_unary: Callable[..., Any] = channel.unary_unary
+        self.call: ClientCall[Any, Any] | None = None
+
+    def request(self, *args: Any, **options: Any) -> ClientCall[Any, Any]:
+        self.call = self.channel.request(*args, **options)
+        return self.call
+
+
+class WatchedFromThread(Watched):
+    """The channel for a stub's plain method, which runs in the caller's thread. The loop runs what it returns."""
+
+    def __init__(self, channel: AsyncChannel) -> None:
+        super().__init__(channel)
+        self.unary_unary = self._unary_unary_later  # the channel's own method may send at once
+
+    async def _unary_unary_later(self, *args: Any, **options: Any) -> Any:
+        return await self.channel.unary_unary(*args, **options)
+
+
+def twin_of(stub: Any, watched: Watched, metadata: object) -> object:
+    """Return a stub for one call, whose channel is `watched`, and which has the other attributes of `stub`."""
+    twin = type(stub)(watched, timeout=stub.timeout, deadline=stub.deadline, metadata=metadata)
+    attributes = dict(vars(stub))  # another thread may add one
+    vars(twin).update({name: value for name, value in attributes.items() if name not in _OF_EACH_CALL})
+    return twin
+
+
+def prepare_upload(twin: object) -> None:
+    """Let a stub that was made for one call pass its requests to `_send_encoded`, if it has a plain sender.
+
+    A subclass could do that, too. But the program would notice it, by `__init_subclass__` or `type(self)`.
+    """
+    send = getattr(twin, "_send_messages", None)
+    if send in _PLAIN_SENDERS:
+        vars(twin)["_send_messages"] = functools.partial(_send_encoded, send)  # the class may be frozen
+
+
+def _send_encoded(send: Callable[..., R], call: ClientCall[Any, Any], messages: object) -> R:
+    """Call `send`, a stub's `_send_messages`. Let the caller's thread encode the requests, unless code looks at them.
+
+    A user's stub may have wrapped the iterator, and an interceptor may have replaced a method of the call.
+    """
+    if isinstance(messages, FromThread) and not is_wrapped(call):
+        messages._encode_with(encoder(call.method.request_type))
+    return send(call, messages)
