@@ -6,8 +6,8 @@ import importlib.util
 import sys
 
 from orbit_lite._base.exports import EXPORTS
+from orbit_lite._base.lazy_imports import keep_own_imports_eager
 from orbit_lite._base.left_out import LEFT_OUT, is_left_out, refusal
-from orbit_lite._base.runtime.lazy_imports import keep_own_imports_eager
 
 
 def offer(path: str) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from orbit_lite._base.runtime.lazy_imports import import_waiting, resolved
+from orbit_lite._base.lazy_imports import import_waiting, resolved
 
 _LIBRARY_FOLDERS = (sysconfig.get_path("stdlib") + os.sep, str(Path(__file__).parents[2]) + os.sep)
 #: Which of their modules are loaded depends on what the process has done so far.

@@ -13,7 +13,7 @@ from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from typing import Any, NamedTuple
 
-from orbit_lite._base.runtime.lazy_imports import resolved
+from orbit_lite._base.lazy_imports import resolved
 from orbit_lite._base.runtime.program import variables_of
 from orbit_lite.actors.raised import CLASSES, subclasses_of
 from orbit_lite.actors.saved_names import saved_name
