@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, Self, TypeVa
 
 import betterproto
 
+from orbit_lite._base.lazy_imports import GENERATED_MODULES
 from orbit_lite.codec.enums import name_members
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.nullable import NullableMessage
@@ -77,6 +78,7 @@ def message(full_name: str) -> Callable[[type[T]], type[T]]:
         # Most of a dataclass's time to import goes into its `__init__`, and into a docstring from the signature.
         cls.__doc__ = cls.__doc__ or full_name
         CLASSES[full_name] = cls
+        GENERATED_MODULES.add(cls.__module__)
         dataclasses.dataclass(init=False, eq=False, repr=False)(cls)
         if NullableMessage in cls.__mro__:
             cls.__dataclass_fields__[_UNKNOWN_FIELDS.name] = _UNKNOWN_FIELDS
