@@ -1,5 +1,6 @@
 """Outgoing calls. Every call to another process takes these steps, and each file decides one of them:
 
+    options       the keyword arguments of all clients
     credentials   what this side presents to servers, and which servers it trusts
     balance/      which endpoints a service has, and which of them takes the call; absent for a single endpoint
     breaker       whether an endpoint has failed so often that it gets no call
@@ -10,8 +11,8 @@
     call, unary   encode the request; `calls.retriable` sends it, and resends it if no server has processed it
     retry         whether to retry a failed call, and when; the one loop in `calls.attempts` carries that out
 
-`pool` does this for many endpoints. A `channel` has one connection at a time to one server. The pool reserves such
-channels for calls that must not wait behind others, above all Raft's messages.
+`pool` does this for many endpoints. A `channel` has one connection at a time to one server, which its `connector`
+dials. The pool reserves such channels for calls that must not wait behind others, above all Raft's messages.
 
 A call to a single endpoint skips the breaker and the limit until something fails. Servers shed load in
 `rpc.server.shedding`, and `rpc.wire.overload` says which calls neither side may refuse. A reserved channel has the
