@@ -11,7 +11,7 @@ from typing import Any
 
 from orbit_lite._base.runtime.host import ssl
 from orbit_lite._base.system import IS_PYODIDE
-from orbit_lite._base.system.tls import load_key
+from orbit_lite._base.system.tls import load_key, load_roots
 from orbit_lite.grpcio._threads import call_back
 from orbit_lite.rpc.tls import FixedCredentials, client_context, default_trust, restrict_to_http2
 
@@ -31,7 +31,7 @@ def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, i
         else:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
         if roots is not None:
-            context.load_verify_locations(cadata=roots.decode("ascii", "ignore"))  # bundles have comments in UTF-8
+            load_roots(context, bytes(roots))
             context.verify_mode = ssl.CERT_REQUIRED
         restrict_to_http2(context)
         if is_server:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from orbit_lite.security.cluster_file import ClusterFile as ClusterFile
     from orbit_lite.security.credentials import ClusterCredentials as ClusterCredentials
     from orbit_lite.security.credentials import CredentialFiles as CredentialFiles
+    from orbit_lite.security.pem_credentials import PemCredentials as PemCredentials
     from orbit_lite.security.tokens import JoinToken as JoinToken
 
 _lazy.offer(__name__)

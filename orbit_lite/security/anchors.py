@@ -12,19 +12,20 @@ from pathlib import Path
 from typing import Any
 
 from orbit_lite._base.runtime.host import ssl
+from orbit_lite._base.system.tls import load_roots
 from orbit_lite.security.certificates import common_names
 
 _log = logging.getLogger("orbit_lite.security")
 
 
-def context_with_roots(protocol: int, roots: Path) -> ssl.SSLContext:
-    """Return a new context that has loaded a file of trusted CAs. Raises OSError.
+def context_with_roots(protocol: int, roots: Path | bytes) -> ssl.SSLContext:
+    """Return a new context that has loaded a file of trusted CAs, or its content. Raises OSError.
 
     A cross-signed CA has two certificates. OpenSSL follows only the certificate that it has loaded first, even if the
     file lacks that certificate's issuer. So this function then loads the other certificate first.
     """
     context = ssl.SSLContext(protocol)
-    context.load_verify_locations(roots)
+    load_roots(context, roots)
     authorities = context.get_ca_certs()
     subjects = {authority["subject"] for authority in authorities}
     dead_ends = {authority["subject"] for authority in authorities if authority["issuer"] not in subjects}
@@ -36,16 +37,16 @@ def context_with_roots(protocol: int, roots: Path) -> ssl.SSLContext:
     if preferred:
         context = ssl.SSLContext(protocol)
         context.load_verify_locations(cadata=b"".join(preferred))
-        context.load_verify_locations(roots)
+        load_roots(context, roots)
     return context
 
 
-def may_end_at_intermediate(context: ssl.SSLContext, roots: Path) -> bool:
+def may_end_at_intermediate(context: ssl.SSLContext, roots: Path | str) -> bool:
     """Return whether to set OpenSSL's switch, and warn if the limits of a CA then lapse.
 
     Args:
         context: has loaded the file, and no other CAs.
-        roots: the file's path, for the warning.
+        roots: the file's path or another name, for the warning.
     """
     counts = context.cert_store_stats()
     if counts["x509"] != counts["x509_ca"]:

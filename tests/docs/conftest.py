@@ -365,6 +365,8 @@ def _pip(words: Sequence[str]) -> list[str]:
     if "--target=googleapis" in words:  # the peers have brought that package
         installed = Path(pytest.importorskip("google.api.annotations_pb2").__file__).parents[2]
         return ["ln", "-s", str(installed), "googleapis"]
+    if "--target=bundle" in words:
+        return ["python", str(Path(__file__).with_name("bundle.py")), "bundle"]
     if "./dist/*.whl" in words:  # the page has built this wheel. Its folder is on `sys.path`, and `src` is not
         [wheel] = Path("dist").glob("*.whl")
         return ["python", "-m", "zipfile", "--extract", str(wheel), "."]

@@ -1,4 +1,4 @@
-"""Giving `ssl` the usual root certificates, and keys that are in memory."""
+"""Giving `ssl` the usual root certificates, and keys and roots that are in memory."""
 
 from __future__ import annotations
 
@@ -42,6 +42,14 @@ def _has_roots() -> bool:
         if sys.platform == "win32":
             return bool(ssl.enum_certificates("ROOT"))
     return False
+
+
+def load_roots(context: ssl.SSLContext, roots: bytes | Path) -> None:
+    """Let a TLS context trust the PEM in memory or in a file. Raises OSError, or ValueError for no bytes."""
+    if isinstance(roots, bytes):
+        context.load_verify_locations(cadata=roots.decode("ascii", "ignore"))  # bundles have comments in UTF-8
+    else:
+        context.load_verify_locations(roots)
 
 
 def load_key(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:

@@ -28,8 +28,9 @@ class ClientOptions(TypedDict, total=False):
     """The options of every client."""
 
     ssl: TlsLike | bool | None
-    """An `ssl.SSLContext`, `ClusterCredentials`, or True to trust the system's certificate authorities. It turns TLS
-    on for every address except the URLs `http://` and `unix:`. The client sets a context to negotiate HTTP/2."""
+    """An `ssl.SSLContext`, or True to trust the system's certificate authorities. It turns TLS on for every address
+    except the URLs `http://` and `unix:`. The client sets a context to negotiate HTTP/2. `PemCredentials` and
+    `ClusterCredentials` turn TLS on for all addresses."""
     server_hostname: str | None
     """The name that each server's certificate must have. It needs `ssl`. By default that is the host of `authority`."""
     authority: str | None
