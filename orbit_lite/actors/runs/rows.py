@@ -273,7 +273,7 @@ class StepRow(Row):
             *("data", "given_data", "values", "program", "uuids", "target", "hint"),
             *("branch", "task", "anchor", "after", "came", "by_structure"),
             *("is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp"),
-            *("notes", "holds_actors", "launches", "key_use", "runner"),
+            *("notes", "holds_actors", "launches", "key_use", "runner", "moves_time"),
         }
     )
     PARSERS: ClassVar = {
@@ -333,6 +333,8 @@ class StepRow(Row):
     task: str = ""
     #: Changed code has asked for the step before older rows. The earlier code need not ask for it.
     is_added: bool = False
+    #: The outcome is added, and advances `context.now()` all the same. Release 0.15.0 ignores this.
+    moves_time: bool = False
     calls: list[MadeCall] = field(default_factory=list)
     #: The step has failed after an effect that another attempt would repeat.
     is_applied: bool = False

@@ -159,6 +159,7 @@ class Ledger:
             row.holds_actors = request.step.place is not Place.OUTSIDE
         if self.replay.is_behind:
             row.is_added = row.is_outcome or earlier is None or earlier.is_added
+            row.moves_time = row.is_outcome and self.replay.additions.move_time
         return row
 
     def date(self, request: Request | None, row: StepRow, came: int) -> None:

@@ -25,6 +25,8 @@ class Additions:
         self.proven: set[str] = set()
         #: How many added requests have ended.
         self.count = 0
+        #: Whether their outcomes advance the run's time, because the code may have dropped all rows that remain.
+        self.move_time = False
         #: The rows of the added steps that have failed, and from which the code has not gone on.
         self.failed: list[StepRow] = []
 
@@ -46,6 +48,7 @@ class Additions:
         failures. So those are removed from the list, as are the failures of the task's ancestors and descendants.
         """
         self.count += row.is_added
+        self.move_time |= row.moves_time
         if row.kind is StepKind.SLEEP:
             return
         self.failed = [

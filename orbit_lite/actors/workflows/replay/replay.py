@@ -8,7 +8,8 @@ wait before it gets the next. The owner, which does the I/O, repeats these until
     offer            the owner adds the outcome of a request, with its row
 
 Changed code may stop at an added request before it has asked for all saved rows. Then the replay is *behind*, and the
-run's time stands still: only added requests run, and their outcomes move neither the clock nor the position.
+run's time stands still: only added requests run, and their outcomes move neither the clock nor the position. The
+clock does move if only timers and open waits remain, which the code may have dropped; see `proof`.
 
 What becomes of a request depends on the row that `History` finds for it:
 
@@ -214,8 +215,8 @@ class Replay:
             timeline.has_added = True
         else:
             timeline.position = max(timeline.position, row.number + 1)
-            if is_awaited:
-                timeline.now = max(timeline.now, row.at)
+        if is_awaited and (row.moves_time or not row.is_added):
+            timeline.now = max(timeline.now, row.at)
         if row.came:
             timeline.cause = Cause(row.came, timeline.position, timeline.position, row.by_structure)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from datetime import timedelta
 
 import pytest
 
@@ -103,6 +104,65 @@ async def test_the_time_goes_on_if_a_deploy_replaces_a_sleep_by_polling(node, fu
     run = await deployed_on_day_one(node, polls)
     await asyncio.sleep(44.5 * DAY)
     assert await run.result() == 45
+
+
+@pytest.mark.parametrize("function", [fee, is_due, items, nothing])
+@virtual_time
+async def test_the_time_goes_on_with_each_step_that_replaces_a_sleep(node, function):
+    seen = []
+
+    async def slow():
+        await asyncio.sleep(60)
+        return await function()
+
+    async def works(context, _):
+        times = [context.now()]
+        for _ in range(3):
+            await context.step("work", slow)
+            times.append(context.now())
+        seen.append(times)
+        await context.wait("paid", timeout="1d")
+        return [round((time - times[0]).total_seconds() / 60) for time in times]
+
+    run = await deployed_on_day_one(node, works)
+    await asyncio.sleep(29.5 * DAY)
+    await node.restart()
+    await asyncio.sleep(DAY)
+    assert await run.result() == [0, *(30 * 24 * 60 + minutes for minutes in (1, 2, 3))]
+    assert seen[-1] == seen[-2]  # a replay sees the same times
+
+
+@virtual_time
+async def test_a_deadline_counts_from_the_step_that_replaces_a_sleep(node):
+    async def reminds(context, _):
+        is_open = await context.step("is due", is_due)
+        deadline = context.now() + timedelta(days=7)
+        count = 0
+        while is_open and context.now() < deadline:
+            await context.wait("paid", timeout="1d")
+            count += 1
+        return count
+
+    run = await deployed_on_day_one(node, reminds)
+    await asyncio.sleep(36.5 * DAY)
+    assert await run.result() == 7
+
+
+@virtual_time
+async def test_a_sleep_that_is_over_does_not_begin_anew_after_an_added_step(node):
+    versions = [lambda _, sleep: sleep()]
+
+    async def flow(me):
+        await versions[-1](me.context, lambda: me.context.sleep("30d"))
+        return await me.context.wait("paid")
+
+    run = await node.start(flow)
+    await asyncio.sleep(31 * DAY)
+    versions.append(adds)
+    await node.deploy()
+    await node.job.tell("paid", 5)
+    await asyncio.sleep(60)
+    assert await run.status() == "completed"
 
 
 @virtual_time
