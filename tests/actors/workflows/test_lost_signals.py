@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite import InvocationFailed
+from orbit_lite.actors.workflows.activation import inbox
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -154,3 +155,17 @@ async def test_an_open_run_keeps_a_signal_that_comes_between_two_waits(node):
     await asyncio.sleep(90)
     await node.job.tell("paid")
     assert await launched.result() == "paid"
+
+
+@virtual_time
+async def test_an_actor_with_too_many_runs_checks_only_a_signal_that_names_its_run(node, monkeypatch):
+    monkeypatch.setattr(inbox, "_MAX_RUNS", 2)
+    for id in "ab":
+        await (await node.start(paid, id=id)).result()
+    with too_late():
+        await node.job.tell("paid")
+
+    await node.run(paid)
+    await node.job.tell("paid")
+    with too_late():
+        await node.job.tell("paid", True, "a")
