@@ -299,7 +299,7 @@ async def test_the_data_of_a_closure_count_as_arguments(node, client, body):
     receipt = await check_out(client, "ann")
     for access in (node, client):
         assert await check_out(access, "ann") == receipt
-        with pytest.raises(IdempotencyKeyReused, match="include the data of a closure"):
+        with pytest.raises(IdempotencyKeyReused, match="had captured other data"):
             await check_out(access, "bob")
     assert await balances(node, "shop") == [1]
 

@@ -14,6 +14,7 @@ from orbit_lite import IdempotencyKeyReused
 from orbit_lite.actors.call import ActorCall, current_call
 from orbit_lite.actors.transactions.fingerprints import Fingerprints, as_of_client, is_of_node
 from orbit_lite.actors.workers import worker_step_key
+from orbit_lite.errors import Executed
 from orbit_lite.model import AddressableReference
 
 
@@ -110,6 +111,33 @@ def test_the_values_that_a_nested_function_captures_count_as_arguments(capture):
 @pytest.mark.parametrize("capture", [closure_over, default_of, keyword_default_of])
 def test_a_captured_value_does_not_count_unless_it_is_data_throughout(capture):
     assert len({text(function=capture(value)) for value in no_data()}) == 1
+
+
+def test_a_captured_value_that_is_too_deep_for_an_argument_does_not_count():
+    deep = None
+    for _ in range(5_000):
+        deep = Order(1, deep)
+    assert text(function=closure_over(deep)) == text(function=closure_over(object()))
+
+
+@pytest.mark.parametrize("kind", [dict, set])
+def test_another_thread_may_change_a_captured_value_while_it_is_read(kind):
+    class Intruder(tuple):
+        __slots__ = ()
+
+        def __iter__(self):
+            shared.update({len(shared): None})
+            return super().__iter__()
+
+    shared = kind({Intruder(): None})
+    assert text(function=closure_over(shared)) != text(function=closure_over(kind()))
+
+
+def test_a_repeat_whose_captured_data_have_changed_is_not_sent_to_another_id():
+    saved = f"null{text(function=closure_over({'tea': 3}))}"
+    with pytest.raises(IdempotencyKeyReused, match="If this is a repeat, its work is done: keep the id") as raised:
+        Fingerprints("order", closure_over({"tea": 3, "cake": 4}), []).check(saved)
+    assert raised.value.executed is Executed.MAYBE
 
 
 def test_the_last_line_is_that_of_release_0_15_0_which_knows_only_plain_captured_values():
