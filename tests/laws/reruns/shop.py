@@ -6,13 +6,16 @@ folder whether the node has crashed, and leaves files there. The actors without 
 
 import asyncio
 import json
+import os
 import sys
+import threading
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import orbit_lite
-from orbit_lite import ActorContext, Jobs, OrbitNode, actor, workflow
+from orbit_lite import ActorContext, BlockingClient, Jobs, OrbitClient, OrbitNode, actor, workflow
+from orbit_lite.actors import ActorConfig
 
 PAYMENTS = [1, 2, 3]
 jobs = Jobs("shop")
@@ -44,6 +47,8 @@ def has_crashed():
 async def await_kill(name):
     if not has_crashed():
         Path(f"waits {name}").touch()  # noqa: ASYNC240
+        if name.startswith(("thread", "worker")):
+            threading.Event().wait()
         await asyncio.Event().wait()
 
 
@@ -73,6 +78,42 @@ async def settle(access, name):
 @jobs.job(retries=3, backoff=0.01)
 async def settle_job(name: str) -> list[int]:
     return await settle(nodes[0], name)
+
+
+@jobs.job(retries=3, backoff=0.01)
+async def settle_client(name: str) -> list[int]:
+    async with OrbitClient(os.environ["SHOP_URL"]) as client:
+        return await settle(client, name)
+
+
+class Unblocked:
+    """Lets `settle` use a `BlockingClient`, from a coroutine that no event loop runs."""
+
+    def __init__(self, inner):
+        self.inner = inner
+
+    def actor(self, *args, **options):
+        return Unblocked(self.inner.actor(*args, **options))
+
+    async def book(self, *args):
+        return self.inner.book(*args)
+
+
+def settle_blocking(name: str) -> list[int]:
+    try:
+        settle(Unblocked(BlockingClient(os.environ["SHOP_URL"])), name).send(None)
+    except StopIteration as end:
+        return end.value
+
+
+@jobs.job(retries=3, backoff=0.01)
+def settle_thread(name: str) -> list[int]:
+    return settle_blocking(name)
+
+
+@jobs.job(retries=3, backoff=0.01, subprocess=True)
+def settle_worker(name: str) -> list[int]:
+    return settle_blocking(name)
 
 
 @actor("Service", invocation_timeout=170)
@@ -136,7 +177,11 @@ class Cashier:
 
 
 async def serve(options):
-    async with OrbitNode(node_id="one", actors=[Account, Service, Cashier, jobs], **options) as node:
+    os.environ["SHOP_URL"] = f"http://127.0.0.1:{options['port']}"
+    config = ActorConfig(subprocesses=10)  # each job keeps its worker until the kill
+    async with OrbitNode(
+        node_id="one", actors=[Account, Service, Cashier, jobs], actor_system=config, **options
+    ) as node:
         nodes.append(node)
         print("ready", flush=True)
         await asyncio.to_thread(sys.stdin.read)

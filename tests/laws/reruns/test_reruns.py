@@ -24,8 +24,10 @@ pytestmark = pytest.mark.slow
 
 RETRIED = {"fail nothing": [2], "fail read": [2], "fail outbox": [2, 2], "fail_harmlessly call": [1, 1, 2]}
 PARKED = ["fail call", "fail callee", "fail transaction"]
-HOSTS = ["method", "settle", "settle_through", "in_method_step", "in_function_step", "job"]
-WITH_DUE_TIME = ["settle due", "in_function_step due", "job due"]
+#: Jobs that call actors through their node, an `OrbitClient`, a `BlockingClient`, and one in a worker process.
+JOBS = ["job", "client", "thread", "worker"]
+HOSTS = ["method", "settle", "settle_through", "in_method_step", "in_function_step", *JOBS]
+WITH_DUE_TIME = [f"{host} due" for host in ["settle", "in_function_step", *JOBS]]
 CRASHED = [*map(" ".join, product(HOSTS, ["equal", "keyed", "timed", "left"])), *WITH_DUE_TIME, "settle transacted"]
 
 
@@ -36,8 +38,8 @@ async def perform(client, name, has_restarted):
     try:
         if host == "method":
             await cashier.settle(name)
-        elif host == "job":
-            await client.actor("shop.settle_job", name).invoke("run", name, timeout=170)
+        elif host in JOBS:
+            await client.actor(f"shop.settle_{host}", name).invoke("run", name, timeout=170)
         elif host.endswith("step"):
             await getattr(cashier, host)(name)
         else:
@@ -90,7 +92,7 @@ def outcome_of(request, tmp_path_factory, reserve_port):
 
     def outcome_of(name):
         if name not in outcomes:
-            pytest.skip("a job in another shard cannot call actors through the node")
+            pytest.skip("with shards, a job reaches actors through a client")
         file = folder / f"results {name}"
         return *outcomes[name], json.loads(file.read_text(encoding="utf-8")) if file.exists() else None
 
