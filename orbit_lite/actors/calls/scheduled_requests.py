@@ -126,7 +126,7 @@ class Requests(Patience):
         if tries.is_from_client:
             request = partial(self._through_client, request)
         elif tries.is_transaction:
-            request = partial(self._transact, request)
+            request = partial(self._transact, request, has_id=tries.has_id)
         return await super().outlast(request, tries)
 
     async def _through_client(self, request: Callable[[], Awaitable[_Result]]) -> _Result:
@@ -140,7 +140,7 @@ class Requests(Patience):
             finally:
                 self._has_changed |= has_run
 
-    async def _transact(self, request: Callable[[], Awaitable[_Result]]) -> _Result:
+    async def _transact(self, request: Callable[[], Awaitable[_Result]], *, has_id: bool) -> _Result:
         """Make one try at a transaction. If that commits a change, it sets `has_counted` of the method's call."""
         if self._writer is not None and self._call.outlives_commit:
             announcement = self._announce()
@@ -148,6 +148,8 @@ class Requests(Patience):
                 await asyncio.shield(announcement)
             if self._is_commit_known:
                 await self._writer.count_attempt()
+            elif not has_id:
+                await self._writer.forbid_resuming()
             self._refuse_after_end()
         with self._opened():
             try:

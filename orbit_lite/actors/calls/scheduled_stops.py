@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 from orbit_lite.actors.calls.cell import Surroundings
@@ -72,13 +72,20 @@ class Stops:
 
 
 class StopWriter:
-    """Saves the stops of one method in one attempt."""
+    """Saves the stops of one method in one attempt.
+
+    Attributes:
+        resumed: the provisional stop of the lost attempt that this one resumes, if any.
+    """
 
     def __init__(self, stops: Stops, records: Records, delivery: Delivery) -> None:
         self._stops = stops
         self.records = records
         self.delivery = delivery
+        self.resumed = NO_STOP
         self._provisional = NO_STOP
+        #: The provisional stop that `forbid_resuming` has made hold, or may have.
+        self._forbidden = NO_STOP
         self._announcement: asyncio.Task[None] | None = None
         self._is_announced = False
         self._is_counted = False
@@ -94,19 +101,22 @@ class StopWriter:
         return self._announcement
 
     async def _announce(self) -> None:
-        try:
-            await self.records.save_stop(*self.delivery, self._provisional, replaces=NO_STOP, is_fresh=False)
-        except StateUnknown as error:  # the request that waits for this has not begun
-            raise StateUnavailable(error.message) from error
+        await _ahead(self.records.save_stop(*self.delivery, self._provisional, replaces=NO_STOP, is_fresh=False))
         self._is_announced = True
+
+    async def forbid_resuming(self) -> None:
+        """Make the saved provisional stop hold at once, before a change that the next attempt could not recognise."""
+        stop = self.resumed if self.resumed.attempt else self._provisional
+        if stop is not NO_STOP:
+            self._forbidden = stop
+            work = _ahead(self.records.save_stop(*self.delivery, stop._replace(until=0), replaces=stop))
+            self._announcement = self._stops.begin_saving(self.delivery, work)
+            await asyncio.shield(self._announcement)
 
     async def count_attempt(self) -> None:
         """Make the next attempt a retry, even after a crash. Release 0.15.0 reads a stop only before a retry."""
         if not self._is_counted:
-            try:
-                await self.records.count_attempt(*self.delivery)
-            except StateUnknown as error:
-                raise StateUnavailable(error.message) from error
+            await _ahead(self.records.count_attempt(*self.delivery))
             self._is_counted = True
 
     async def save(self, stop: Stop) -> bool:
@@ -115,6 +125,8 @@ class StopWriter:
 
     async def withdraw(self) -> None:
         """Take the provisional stop back, since the attempt has changed nothing. A callee's final stop stays."""
+        if self._forbidden is not NO_STOP:
+            await self._write(self.resumed, replaces=self._forbidden._replace(until=0))
         if self._provisional is not NO_STOP:
             await self._write(NO_STOP, replaces=self._provisional)
 
@@ -136,3 +148,11 @@ class StopWriter:
         task = self._stops.begin_saving(self.delivery, write())
         await asyncio.wait([task], timeout=PAUSE)
         return task.done()
+
+
+async def _ahead(write: Awaitable[None]) -> None:
+    """Await a write that precedes a request. If its outcome is unknown, the request has still not begun."""
+    try:
+        await write
+    except StateUnknown as error:
+        raise StateUnavailable(error.message) from error

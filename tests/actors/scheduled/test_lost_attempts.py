@@ -40,6 +40,39 @@ class Account:
         return str(due_time())
 
 
+@actor("Service")
+class Service:
+    """Has no state that could be saved with its transactions."""
+
+    context: ActorContext
+
+    async def transact_first(self) -> None:
+        await self.context.transact(self.context.actor(Account, "a").book, 1)
+        await asyncio.sleep(5)
+        await self.context.actor(Account, "a").book(2)
+
+    async def abort_first(self) -> None:
+        """Fail in a transaction, unless the account has a line."""
+        account = self.context.actor(Account, "a")
+
+        async def book() -> None:
+            if not await account.lines():
+                raise LookupError("the account is empty")
+            await account.book(1)
+
+        await self.context.transact(book)
+
+    async def call_first(self) -> None:
+        await self.context.actor(Account, "a").book(2)
+        await asyncio.sleep(5)
+        await self.transact_first()
+
+    async def transact_with_id(self) -> None:
+        await self.context.transact(self.context.actor(Account, "a").book, 1, id=1)
+        await asyncio.sleep(5)
+        await self.context.transact(self.context.actor(Account, "a").book, 2, id=2)
+
+
 @actor("Cashier")
 class Cashier:
     state: Statement
@@ -49,7 +82,9 @@ class Cashier:
         self.times = times
 
     async def plan(self, method: str, every: str = "") -> None:
-        self.context.later(method, every=every, at=self.context.now() + timedelta(seconds=0.1))
+        kind, _, method = method.rpartition(".")
+        to = self.context.actor(kind, "a") if kind else None
+        self.context.later(method, every=every, at=self.context.now() + timedelta(seconds=0.1), to=to)
 
     async def states(self) -> list[str]:
         calls = await self.context.recorded()
@@ -94,7 +129,7 @@ class Cashier:
 
 
 def cluster_of(nodes, times=()):
-    cluster = MemoryCluster(nodes, actors=[Account])
+    cluster = MemoryCluster(nodes, actors=[Account, Service])
     cluster.register(Cashier, times=times)
     return cluster
 
@@ -133,11 +168,35 @@ async def outcome(cluster, key):
         ("transact_first", HOUR, ([1], ["parked"])),
         ("transact_slowly", 0, ([1, 2], [])),
         ("transact_with_ids", HOUR, ([1, 2], [])),
+        ("Service.transact_first", 0, ([1], ["parked"])),
+        ("Service.call_first", 0, ([2, 1, 2], [])),
+        ("Service.transact_with_id", 0, ([1, 2], [])),
     ],
 )
 @virtual_time
 async def test_a_method_runs_again_unless_that_could_repeat_a_change(cluster, method, downtime, expected):
     assert await crash(cluster, method, downtime=downtime) == expected
+
+
+@virtual_time
+async def test_a_stateless_method_that_runs_again_is_parked_by_a_crash_after_its_transaction(cluster):
+    await cluster.actor(Cashier, "a").plan("Service.call_first")
+    await asyncio.sleep(2)
+    cluster.restart("n1")
+    while await cluster.actor(Account, "a").lines() != [2, 1]:  # noqa: ASYNC110  # the node has another loop
+        await asyncio.sleep(1)
+    cluster.restart("n1")
+    await asyncio.sleep(60)
+    assert await outcome(cluster, "a") == ([2, 1], ["parked"])
+
+
+@virtual_time
+async def test_a_stateless_method_whose_transaction_has_aborted_is_retried(cluster):
+    await cluster.actor(Cashier, "a").plan("Service.abort_first")
+    await asyncio.sleep(10)
+    await cluster.actor(Account, "a").book(2)
+    await asyncio.sleep(60)
+    assert await outcome(cluster, "a") == ([2, 1], [])
 
 
 @pytest.mark.parametrize("delay", [step * 0.0005 for step in range(16)])

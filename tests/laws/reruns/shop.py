@@ -134,7 +134,10 @@ class Cashier:
     context: ActorContext
 
     async def plan(self, method: str, name: str) -> None:
-        self.context.later(method, name, name="work")
+        if method == "service":
+            self.context.later("settle", name, name="work", to=self.context.actor(Service, name))
+        else:
+            self.context.later(method, name, name="work")
 
     async def calls(self) -> list[tuple[bool, str]]:
         """Return for each scheduled call whether it is parked, and its problem."""

@@ -28,7 +28,8 @@ PARKED = ["fail call", "fail callee", "fail transaction"]
 JOBS = ["job", "client", "thread", "worker"]
 HOSTS = ["method", "settle", "settle_through", "in_method_step", "in_function_step", *JOBS]
 WITH_DUE_TIME = [f"{host} due" for host in ["settle", "in_function_step", *JOBS]]
-CRASHED = [*map(" ".join, product(HOSTS, ["equal", "keyed", "timed", "left"])), *WITH_DUE_TIME, "settle transacted"]
+TRANSACTED = ["settle transacted", "service transacted"]
+CRASHED = [*map(" ".join, product(HOSTS, ["equal", "keyed", "timed", "left"])), *WITH_DUE_TIME, *TRANSACTED]
 
 
 async def perform(client, name, has_restarted):
@@ -132,7 +133,8 @@ def test_a_loop_over_the_work_that_is_left_goes_on_with_keys(outcome_of, host):
     assert outcome_of(f"{host} keyed") == ([1, 2, 3], "", [2, 3])
 
 
-def test_a_crash_after_a_transaction_parks_a_scheduled_call(outcome_of):
-    lines, problem, results = outcome_of("settle transacted")
+@pytest.mark.parametrize("name", TRANSACTED)
+def test_a_crash_after_a_transaction_parks_a_scheduled_call(outcome_of, name):
+    lines, problem, results = outcome_of(name)
     assert (lines, results) == ([1, 2], None)
     assert STOPPED in problem
