@@ -113,7 +113,7 @@ def use_blocking(address: str) -> None:
             assert next(notes).text == "again"
         blocking = NotesBlockingStub(channel, timeout=MINUTE)
         assert assert_type(blocking.clear(), Empty) == Empty()
-        with blocking.list(metadata={"x-user": "ada"}) as notes:
+        with blocking.list(timeout=MINUTE) as notes:
             assert assert_type(next(notes), Note).text == "again"
 
 
