@@ -138,18 +138,7 @@ class Access:
         Call this inside `with writing()`. `WorkingRows.write` describes the arguments.
         """
         self._rows.write(self._space, change, values, dropped)
-        self._note_use(values)
-
-    def _note_use(self, values: Sequence[Tracked]) -> None:
-        """Record that the running code has got these values, or has put them in."""
-        turn = current_turn.get()
-        is_task = turn is not None and turn.turns is self._turns and turn.instance is None
-        for tracked in values:
-            if not is_task:
-                tracked.used_in = self._rows.period
-            # Without reference counts, this tells whose tasks may hold the value.
-            if not HAS_COUNTS and turn is not None and (tracked.turn is None or tracked.turn() is None):
-                tracked.turn = ref(turn)
+        _note_turn(values)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
         """If the running task is inside an `async for` over this dict, record which keys the task uses.
@@ -339,7 +328,7 @@ class Access:
         reader = self._reader()
         with self._buffer.lock:
             if self._is_admitted and (tracked := self._rows.find(self._space, key, reader)) is not None:
-                self._note_use([tracked])
+                _note_turn([tracked])
                 return tracked.value
             tracked, is_lasting = self._decode(key, data)
             if not is_lasting and not self._save_defaults(tracked, reader):
@@ -348,7 +337,7 @@ class Access:
                 self._rows.has_frozen = True
                 return freeze(tracked.value)
             self._rows.track(tracked, reader)
-            self._note_use([tracked])
+            _note_turn([tracked])
             return tracked.value
 
     def _decode(self, key: bytes, data: bytes) -> tuple[Tracked, bool]:
@@ -399,6 +388,14 @@ class Access:
                 f"{tracked} was saved by an older class, and gets other defaults each time it is read. They cannot be "
                 "saved now: first read the old values in a read-only method, outside of transactions and threads"
             )
+
+
+def _note_turn(values: Sequence[Tracked]) -> None:
+    """Without reference counts, record which turn's tasks may hold these values."""
+    if not HAS_COUNTS and (turn := current_turn.get()) is not None:
+        for tracked in values:
+            if tracked.turn is None or tracked.turn() is None:
+                tracked.turn = ref(turn)
 
 
 def _spans(page: RowPage, key: bytes) -> bool:

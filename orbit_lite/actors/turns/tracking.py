@@ -7,7 +7,7 @@ state belongs to the state from then on, as it would after a new activation.
 
 While the actor has background tasks, the values that code still refers to are *lent* to those tasks: they stay live
 between turns, as the parts of the state do. A loan ends with the last task, or when a change of its row is rolled back.
-A rollback spares the values that the failed work has not read, unless an attribute of the actor holds them.
+Nothing tells who has changed a lent value, so a rollback also undoes what tasks have changed during the failed work.
 
 Tracking ends when reference counts show that no other code refers to the value or to a mutable part of it. On PyPy, and
 wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only a
@@ -57,7 +57,6 @@ class Tracked:
         written: the bytes from the last comparison.
         may_be_in_state: the actor's `state` may also refer to the object, or to a part of it.
         is_lent: the object stays live after its turn.
-        used_in: the last `WorkingRows.period` in which a method has read the object or put it in.
         turn: a weak reference to a turn that has used the object. It is set only without reference counts.
     """
 
@@ -68,7 +67,6 @@ class Tracked:
     written: bytes = b""
     may_be_in_state: bool = False
     is_lent: bool = False
-    used_in: int = -1
     turn: ref[Any] | None = None
 
     def __str__(self) -> str:
@@ -176,10 +174,6 @@ class Live:
             dropped: the positions of the items that the change removes from the front of a list.
         """
         forget_ended(self.values, space, change, dropped)
-
-    def save_again(self, tracked: Tracked) -> None:
-        """Make the next `flush` save a value, even if it has not changed since the last one."""
-        tracked.written, self._snapshot = b"", None
 
     def remove(self, values: Iterable[Tracked]) -> None:
         """Stop tracking these values."""

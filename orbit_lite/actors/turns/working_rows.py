@@ -14,7 +14,6 @@ from contextvars import Context
 from typing import Any
 
 from orbit_lite.actors.state import StateCodec
-from orbit_lite.actors.turns.attributes import in_attributes
 from orbit_lite.actors.turns.buffer import Changes, WriteBuffer
 from orbit_lite.actors.turns.declared import Declared, Misuse
 from orbit_lite.actors.turns.frozen import thaw
@@ -22,7 +21,7 @@ from orbit_lite.actors.turns.host import Host
 from orbit_lite.actors.turns.shelves import Shelves
 from orbit_lite.actors.turns.tracking import Kept, Live, Tracked, lendable, parts_of
 from orbit_lite.actors.turns.usage import Usage
-from orbit_lite.errors import InvocationFailed, OrbitError, quote
+from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model.rows import SpaceChange
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -43,7 +42,6 @@ class WorkingRows:
         unawaited: the changes that still need an `await`, each with its source text for the error message.
         has_frozen: a task has got a read-only copy of a value, which it may put into a collection or the state.
         reads: the number of reads from the store.
-        period: grows whenever a turn begins while no change of a row could be rolled back.
     """
 
     __slots__ = (
@@ -54,12 +52,10 @@ class WorkingRows:
         "_retired",
         "_running",
         "_shelves",
-        "_spares",
         "_state",
         "_timer",
         "buffer",
         "has_frozen",
-        "period",
         "reads",
         "unawaited",
         "usage",
@@ -69,7 +65,6 @@ class WorkingRows:
         self.buffer = buffer
         self.unawaited: dict[object, str] = {}
         self.reads = 0
-        self.period = 0
         self.has_frozen = False
         self.usage: Usage | None = None  # with a node, each turn has its own
         self._host = host
@@ -77,7 +72,6 @@ class WorkingRows:
         self._live: dict[object, Live] = {}
         self._kept = Kept()
         self._shelves = Shelves()
-        self._spares = True  # false after a value could not be saved, which a rollback must then discard
         #: The values of a turn that may write and has just succeeded, until they are lent.
         self._retired: Sequence[Tracked] | None = None
         self._is_after_reader = False  # its rollback must not undo what tasks have changed meanwhile
@@ -176,9 +170,6 @@ class WorkingRows:
         """
         with self.buffer.lock:
             self.unawaited.clear()
-            if not self.buffer.savepoint():
-                self.period += 1
-                self._spares = True
             self._retired = None
             self._is_after_reader = False
             self._retire(None)
@@ -198,11 +189,7 @@ class WorkingRows:
                 live = self.live(None)
                 if self._shelves:
                     self._shelves.take_changed(live)
-                try:
-                    live.flush(self._save)
-                except OrbitError:
-                    self._spares = False
-                    raise
+                live.flush(self._save)
 
     def lend(self, running: Sequence[Any], has_running_task: Callable[[], bool]) -> None:
         """Keep the values of the last turn and of tasks live, because the actor has tasks that may change them.
@@ -249,24 +236,12 @@ class WorkingRows:
         live = self.live(None)
         rows = [(space, key) for space, change in changes.items() for key in change.rows]
         self._shelves.take_rows(rows, live)
-        self._undo([tracked for row in rows if (tracked := live.values.get(row)) and tracked.is_lent], None)
+        for row in rows:
+            if (tracked := live.values.get(row)) is not None and tracked.is_lent:
+                tracked.is_lent = False
+                tracked.take_change()
         if not self._running or self._running[0].is_read_only:
             self._retire(None)
-
-    def _undo(self, changed: Sequence[Tracked], reader: object) -> None:
-        """Give up the changes of these values, and their loans. But save again those that only tasks can have made."""
-        unread = [tracked for tracked in changed if reader is None and self._is_of_tasks(tracked)]
-        spared = {*unread} - in_attributes(self._host and self._host.instance, unread)
-        for tracked in changed:
-            tracked.is_lent = tracked in spared
-            if tracked.is_lent:
-                self.live(None).save_again(tracked)
-            else:
-                tracked.take_change()
-
-    def _is_of_tasks(self, tracked: Tracked) -> bool:
-        """Return whether the actor has tasks, and no method whose work can still be rolled back has used a value."""
-        return self._spares and self.buffer.on_undo is not None and tracked.used_in != self.period
 
     def check(self, reader: object) -> None:
         """After a method has returned, raise OrbitError if it has changed a collection in a way that cannot be saved.
@@ -302,7 +277,7 @@ class WorkingRows:
             retired = self._retire(reader)
             self._is_after_reader = reader is not None
             if reader is None:
-                self._retired = () if has_failed else retired
+                self._retired = None if has_failed else retired
         if self._kept.has_new and self._timer is None and self._host is not None:
             self._timer = self._host.loop.call_later(_SWEEP_PAUSE, self._after_pause, context=Context())
 
@@ -310,9 +285,9 @@ class WorkingRows:
         live = self.live(reader)
         if reader is None:
             self._shelves.take_changed(live)
-            for tracked in live.values.values():
-                tracked.is_lent |= self._is_of_tasks(tracked)  # a task has read it during the turn
-        self._undo([tracked for tracked in live.values.values() if tracked.has_changed()], reader)
+        for tracked in live.values.values():
+            if tracked.take_change():
+                tracked.is_lent = False
 
     def _retire(self, reader: object) -> Sequence[Tracked]:
         """Keep the live values that are not lent, and return them."""

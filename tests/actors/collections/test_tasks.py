@@ -63,8 +63,6 @@ MEANWHILE = {
     "a failure": lambda chat: refused(chat.run(fail)),
     "a transaction": lambda chat: chat.transact(chat.run, lambda me: me.posts.update(a=1)),
     "a long write": lambda chat: chat.run(lambda me: asyncio.sleep(10)),
-    "a long write that fails": lambda chat: refused(chat.run(fail_late)),
-    "a long transaction that fails": lambda chat: refused(chat.transact(write_and_fail, chat)),
     "a long read": lambda chat: chat.read(lambda me: asyncio.sleep(10)),
     "a long read that fails": lambda chat: refused(chat.read(fail_late)),
 }
@@ -72,12 +70,6 @@ MEANWHILE = {
 
 async def fail_late(me):
     await asyncio.sleep(10)
-    raise ValueError
-
-
-async def write_and_fail(chat):
-    await chat.run(lambda me: me.posts.update(a=1))
-    await chat.run(lambda me: asyncio.sleep(10))
     raise ValueError
 
 
@@ -97,152 +89,53 @@ async def test_a_task_and_a_call_change_the_same_value(chat):
     assert await saved(chat) == chat.Message("done", ["seen"])
 
 
+@pytest.mark.parametrize("others", [0, 200])
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("way", ["an attribute", "a closure", "a global"])
 @virtual_time
-async def test_a_task_keeps_a_value_that_it_has_read_itself(chat):
-    async def finish(me):
-        await asyncio.sleep(1)
-        tags = (await me.drafts["a"]).tags
-        await asyncio.sleep(5)
-        tags.append("done")
+async def test_a_failed_call_saves_no_change_however_it_has_reached_the_value(chat, way, in_transaction, others):
+    outside = []
 
-    await chat.run(lambda me: me.drafts.update(a=chat.Message()))
-    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(finish(me))))
-    await asyncio.sleep(2)
-    await chat.run(tag)
-    assert (await saved(chat)).tags == ["seen", "done"]
-
-
-@virtual_time
-async def test_a_task_changes_a_value_that_a_later_call_has_handed_to_it(chat):
-    async def work(queue):
-        draft = await queue.get()
-        await asyncio.sleep(5)
-        draft.text = "done"
-
-    def hand_over(me):
-        me.drafts["a"] = draft = chat.Message()
-        queue.put_nowait(draft)
-
-    queue = asyncio.Queue()
-    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(work(queue))))
-    await chat.run(hand_over)
-    assert (await saved(chat)).text == "done"
-
-
-@virtual_time
-async def test_many_tasks_lose_no_change(chat):
-    for key in range(200):
-        await begin(chat, str(key))
-    gc.collect()
-    await chat.run(lambda me: me.posts.update(a=1))
-    await saved(chat, "0")
-    assert [draft.text for draft in await chat.read(lambda me: me.drafts.values())] == ["done"] * 200
-
-
-@pytest.mark.parametrize("has_memory", [True, False])
-@virtual_time
-async def test_a_worker_with_a_long_backlog_loses_no_change_silently(chat, caplog, monkeypatch, has_memory):
-    async def work():
-        await asyncio.sleep(5)
-        drafts[80].text = "done"
-
-    def hand_over(me):
-        for key in range(len(drafts), len(drafts) + 20):
-            me.drafts[str(key)] = draft = chat.Message()
-            drafts.append(draft)
-
-    if not has_memory:
-        monkeypatch.setattr(tracking, "_MOST_KEPT_BYTES", 1, raising=False)
-    drafts = []
-    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(work())))
-    for _ in range(14):
-        await chat.run(hand_over)
-        gc.collect()
-    is_saved = (await saved(chat, "80")).text == "done"
-    assert is_saved or (not tracking.HAS_COUNTS and ("is not saved" if has_memory else "may be lost") in caplog.text)
-
-
-@virtual_time
-async def test_an_actor_without_tasks_gets_no_warning_for_its_many_values(chat, caplog, monkeypatch):
-    monkeypatch.setattr(tracking, "_MOST_KEPT_BYTES", 1, raising=False)
-    for batch in range(8):
-        await chat.run(
-            lambda me, batch=batch: me.drafts.update({f"{batch} {key}": chat.Message() for key in range(50)})
-        )
-    assert "may be lost" not in caplog.text
-
-
-@virtual_time
-async def test_a_value_that_was_replaced_or_deleted_stays_so(chat):
-    await begin(chat, "a")
-    await begin(chat, "b")
-    await chat.run(lambda me: (me.drafts.update(a=chat.Message("new")), me.drafts.__delitem__("b")))
-    assert (await saved(chat)).text == "new"
-    assert await chat.read(lambda me: me.drafts.keys()) == ["a"]
-
-
-@pytest.mark.parametrize("undone", ["a call", "a transaction", "an inner transaction"])
-@virtual_time
-async def test_a_task_does_not_bring_back_a_change_that_was_rolled_back(chat, caplog, undone):
-    async def tag_and_fail(me):
-        await tag(me)
-        raise ValueError
-
-    async def abort():
-        await chat.run(tag)
-        raise ValueError
-
-    async def abort_inside(me):
-        with suppress(ValueError):
-            await me.context.transact(tag_and_fail, me)
-
-    await begin(chat)
-    if undone == "an inner transaction":
-        await chat.run(abort_inside)
-    else:
-        await refused(chat.run(tag_and_fail) if undone == "a call" else chat.transact(abort))
-    assert await chat.run(lambda me: me.drafts["a"]) == chat.Message("running")
-    assert await saved(chat) == chat.Message("running")
-    assert "is not saved" in caplog.text
-
-
-@virtual_time
-async def test_a_task_keeps_a_value_that_it_has_read_beside_a_call_that_fails(chat):
-    async def finish(me):
-        await asyncio.sleep(1)
-        tags = (await me.drafts["a"]).tags
-        tags.append("beside")
-        await asyncio.sleep(1)
-        tags.append("still beside")
-        await asyncio.sleep(10)
-        tags.append("after")
-
-    await chat.run(lambda me: me.drafts.update(a=chat.Message()))
-    await chat.run(lambda me: setattr(me, "task", asyncio.create_task(finish(me))))
-    await refused(chat.run(fail_late))
-    assert (await saved(chat)).tags == ["beside", "still beside", "after"]
-
-
-class Helper:
-    def __init__(self, tags):
-        self.tags = tags
-
-
-@pytest.mark.parametrize("holder", [lambda draft: draft, lambda draft: Helper(draft.tags)])
-@virtual_time
-async def test_a_failed_call_undoes_its_change_of_a_value_in_an_attribute(chat, holder):
     def keep(me):
         me.drafts["a"] = draft = chat.Message()
-        me.kept = {"a": [holder(draft)]}
+        if way == "an attribute":
+            me.draft = draft
+        elif way == "a closure":
+            me.get_draft = lambda: draft
+        else:
+            outside.append(draft)
         later(me, list, 3600)
 
+    def change(me):
+        draft = me.draft if way == "an attribute" else me.get_draft() if way == "a closure" else outside[0]
+        draft.tags.append("call")
+
     async def change_and_fail(me):
-        me.kept["a"][0].tags.append("call")
+        change(me)
         await fail_late(me)
 
+    async def fail_after_change():
+        await chat.run(change)
+        raise ValueError
+
     await chat.run(keep)
-    await refused(chat.run(change_and_fail))
+    await hold(chat, others)  # so many that the value rests on a shelf
+    await refused(chat.transact(fail_after_change) if in_transaction else chat.run(change_and_fail))
     assert (await saved(chat)).tags == []
+
+
+@virtual_time
+async def test_a_tasks_change_beside_a_call_that_fails_is_undone_and_its_next_one_is_logged(chat, caplog):
+    def script(me):
+        me.drafts["a"] = draft = chat.Message()
+        later(me, lambda: draft.tags.append("beside"), 1)
+        later(me, lambda: draft.tags.append("after"), 15)
+        later(me, lambda: draft, 3600)
+
+    await chat.run(script)
+    await refused(chat.run(fail_late))
+    assert (await saved(chat)).tags == []
+    assert "is not saved" in caplog.text
 
 
 @virtual_time
@@ -384,9 +277,8 @@ class Upload:
     status: str = "running"
 
 
-@pytest.mark.parametrize("beside_a_failure", [False, True])
 @pytest.mark.parametrize("store", ["raft", "postgres"])
-async def test_the_change_reaches_every_store(request, tmp_path, store, beside_a_failure):
+async def test_the_change_reaches_every_store(request, tmp_path, store):
     @actor("Uploads")
     class Uploads:
         uploads: DurableDict[str, Upload]
@@ -400,23 +292,15 @@ async def test_the_change_reaches_every_store(request, tmp_path, store, beside_a
             upload.status = "done"
             has_finished.set()
 
-        async def fail(self) -> None:
-            await let_finish()
-            raise InvocationFailed.because("unrelated")
-
         @read_only
         async def status(self) -> str:
             return (await self.uploads["cv"]).status
-
-    async def let_finish():
-        may_finish.set()
-        await has_finished.wait()
 
     may_finish, has_finished = asyncio.Event(), asyncio.Event()
     place = {"data_dir": tmp_path} if store == "raft" else {"state": request.getfixturevalue("database_url")}
     async with OrbitNode(port=0, actors=[Uploads], **place) as node:
         await node.actor(Uploads, "ann").begin()
-        with suppress(InvocationFailed):
-            await (node.actor(Uploads, "ann").fail() if beside_a_failure else let_finish())
+        may_finish.set()
+        await has_finished.wait()
     async with OrbitNode(port=0, actors=[Uploads], **place) as node:
         assert await node.actor(Uploads, "ann").status() == "done"
