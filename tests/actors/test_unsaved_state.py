@@ -1,5 +1,6 @@
 """An actor that assigns a state without declaring it does not lose that state silently."""
 
+import asyncio
 from collections import Counter
 from dataclasses import dataclass
 
@@ -85,10 +86,32 @@ async def test_an_actor_with_collections_may_set_the_state_of_another_object():
             MemoryNode(actors=[account(open=own, **tickets)])
 
 
+async def assign_a_dict(self) -> None:
+    await asyncio.sleep(0)
+    self.state = {}
+
+
+async def assign_in_a_task(self) -> None:
+    asyncio.get_running_loop().call_later(1, assign, self)
+
+
+@pytest.mark.parametrize("method", [assign_later, assign_a_dict])
+@pytest.mark.parametrize("members", [{}, {"state": None}])
 @virtual_time
-async def test_the_loss_is_logged_if_a_method_has_assigned_it(caplog):
-    async with MemoryNode(actors=[account(open=assign_later)]) as node:
+async def test_a_call_that_assigns_it_fails_and_no_later_call_finds_it(method, members):
+    async with MemoryNode(actors=[account(open=method, **members)]) as node:
+        ann = node.actor("Account", "ann")
+        for _ in range(2):
+            assert await ann.invoke("ping") == 1  # an active actor runs a method without `await` on the fast path
+            with pytest.raises(InvocationFailed, match=r"Account\.state .* give the attribute another name"):
+                await ann.invoke("open")
+
+
+@virtual_time
+async def test_the_loss_is_logged_if_a_task_has_assigned_it(caplog):
+    async with MemoryNode(actors=[account(open=assign_in_a_task)]) as node:
         await node.actor("Account", "ann").invoke("open")
+        await asyncio.sleep(2)
     assert "the state of Account:ann is lost" in caplog.text
 
 
