@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import ConfigurationError, DurableDict, InvocationFailed, actor
+from orbit_lite import ConfigurationError, DurableDict, InvocationFailed, OrbitClient, OrbitNode, actor
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
@@ -102,9 +102,19 @@ async def test_a_call_that_assigns_it_fails_and_no_later_call_finds_it(method, m
     async with MemoryNode(actors=[account(open=method, **members)]) as node:
         ann = node.actor("Account", "ann")
         for _ in range(2):
-            assert await ann.invoke("ping") == 1  # an active actor runs a method without `await` on the fast path
+            assert await ann.invoke("ping") == 1
             with pytest.raises(InvocationFailed, match=r"Account\.state .* give the attribute another name"):
                 await ann.invoke("open")
+
+
+async def test_a_clients_call_of_an_idle_actor_fails_too():
+    async with OrbitNode(port=0, actors=[account(open=assign_later)]) as node, OrbitClient(node.url) as client:
+        ann = client.actor("Account", "ann")
+        for _ in range(3):  # the next call takes the fast path
+            assert await ann.invoke("ping") == 1
+        with pytest.raises(InvocationFailed, match=r"Account\.state needs an annotation"):
+            await ann.invoke("open")
+        assert await ann.invoke("ping") == 1
 
 
 @virtual_time
