@@ -62,9 +62,10 @@ IN_DATABASE = (
 )
 
 _ADVICE: Final = (
-    "Back up a running member with through=consensus.applied_index, after `await consensus.read()`, or the member "
-    "that led last. Failing that, call `orbit_lite.storage.describe(folder)` before you open the store, and pass its "
-    "last_index as through=. That may lack writes, or include some that were never acknowledged"
+    "Back up a running member with through=consensus.applied_index, after `await consensus.read()`. Start the "
+    "cluster if it is down. If no majority can run, call `orbit_lite.storage.describe(folder)` for each closed store, "
+    "take the one with the highest (last_term, last_index), and pass its last_index as through=. If you have "
+    "compared a majority of the voters, that backup has every acknowledged write. It may also have others"
 )
 
 #: Entries that are nobody's write. The nodes that stop last cannot commit their leases in the directory.
@@ -226,7 +227,7 @@ def _proven_end(store: LogStore, stored: Stored, committed: int, advice: str) ->
     if all(known is not None and len(known.members) == 1 for known in configurations):  # nobody can overrule it
         return undecided[-1].index if undecided else committed
     if MAY_LAG in store.peers():
-        reason = "its member runs, has crashed, or has stopped as a follower without catching up"
+        reason = "its member runs, has crashed, or was a follower that did not catch up at its stop"
         raise ConfigurationError(f"the store may lack acknowledged writes: {reason}. {advice}")
     kinds = {entry.command.kind for entry in undecided if isinstance(entry.command, LiteCommand)}
     if kinds - _BOOKKEEPING:

@@ -60,7 +60,7 @@ async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGen
             raise
         raise Unavailable(
             f"{consensus.node_id} may lack acknowledged writes: {error.message}. Back up another node. If the cluster "
-            "has no majority, stop this node, and back up what it has with --data-dir and --all"
+            "has no majority, stop its nodes, and back up the one with the newest log, with --data-dir and --all"
         ) from error
     async with AsyncExitStack() as opened:
         hold = await opened.enter_async_context(AsyncExitStack())

@@ -4,14 +4,14 @@ For a stopped member, these are the writes up to its stop. After a clean stop in
 """
 
 import asyncio
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 
 import pytest
 
 from orbit_lite import ConfigurationError, NodeId, RaftConsensus
 from orbit_lite.raft import Configuration, Member, ProposalLost
 from orbit_lite.rpc import Unavailable
-from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot
+from orbit_lite.storage import MemoryLogStore, SqliteLogStore, describe, export_snapshot, import_snapshot
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.laws.members.cluster import Tally
@@ -138,6 +138,29 @@ async def test_after_a_leaders_crash_a_backup_raises_and_its_advice_works(new_st
             await network.start(node)
             await node.read()
             assert await writes_in(node.store, tmp_path, through=node.applied_index) == WRITES
+
+
+@virtual_time
+async def test_after_a_whole_clusters_crash_the_advised_store_has_every_write_and_no_other(tmp_path):
+    with ExitStack() as stores:
+        async with cluster(lambda key: stores.enter_context(SqliteLogStore.open(tmp_path / key))) as (network, nodes):
+            deposed, successor, _ = nodes
+            network.isolate(deposed.node_id)
+            for _ in range(5):  # so its log is the longest
+                with pytest.raises(ProposalLost):
+                    await deposed.propose("tally", b"", timeout=0.05)
+            await successor.propose("tally", b"", timeout=30)
+            for node in nodes:
+                await network.stop(node)
+                with pytest.raises(ConfigurationError, match=r"highest \(last_term, last_index\)"):
+                    export_snapshot(node.store, tmp_path / "backup")
+
+    reports = {key: describe(tmp_path / key) for key in "abc"}
+    newest = max(reports, key=lambda key: (reports[key].last_term, reports[key].last_index))
+
+    assert reports[deposed.node_id.key].last_index > reports[newest].last_index
+    with SqliteLogStore.open(tmp_path / newest) as store:
+        assert await writes_in(store, tmp_path, through=reports[newest].last_index) == WRITES + 1
 
 
 @pytest.mark.parametrize("follower", [1, 2])
