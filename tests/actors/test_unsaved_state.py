@@ -107,13 +107,17 @@ async def test_a_call_that_assigns_it_fails_and_no_later_call_finds_it(method, m
                 await ann.invoke("open")
 
 
-async def test_a_clients_call_of_an_idle_actor_fails_too():
-    async with OrbitNode(port=0, actors=[account(open=assign_later)]) as node, OrbitClient(node.url) as client:
+async def assign_if(self, is_wanted: bool) -> None:
+    if is_wanted:
+        assign(self)
+
+
+async def test_a_clients_call_on_the_fast_path_fails_too():
+    async with OrbitNode(port=0, actors=[account(open=assign_if)]) as node, OrbitClient(node.url) as client:
         ann = client.actor("Account", "ann")
-        for _ in range(3):  # the next call takes the fast path
-            assert await ann.invoke("ping") == 1
+        await ann.invoke("open", False)  # only a method that has run before takes that path
         with pytest.raises(InvocationFailed, match=r"Account\.state needs an annotation"):
-            await ann.invoke("open")
+            await ann.invoke("open", True)
         assert await ann.invoke("ping") == 1
 
 
