@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import select
 import socket
 from contextlib import closing
@@ -70,3 +71,16 @@ def test_unread_data_is_noticed_and_left_in_the_socket(monkeypatch, can_peek):
         select.select([ours], [], [])
         assert has_unread(transport)
         assert ours.recv(9) == b"news"
+
+
+def test_unread_data_is_noticed_without_peeking_in_a_process_with_many_files(monkeypatch):
+    fcntl = pytest.importorskip("fcntl")
+    if os.sysconf("SC_OPEN_MAX") < 2048:
+        pytest.skip("this process may open too few files")
+    monkeypatch.setattr("orbit_lite.rpc.link.sockets.PEEK_FLAG", None)
+    ours, theirs = socket.socketpair()
+    with ours, theirs, socket.socket(fileno=fcntl.fcntl(ours, fcntl.F_DUPFD, 1024)) as late:
+        transport = asyncio.BaseTransport({"socket": late})
+        assert not has_unread(transport)
+        theirs.sendall(b"news")
+        assert has_unread(transport)
