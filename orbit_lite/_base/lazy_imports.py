@@ -38,21 +38,23 @@ def keep_own_imports_eager() -> None:
             _sys.set_lazy_imports_filter(_EagerFilter(present))
 
 
-def resolved(value: Any) -> Any:
-    """Return what a value from a module's `__dict__` stands for, which for a lazy import means importing it.
+def resolved(variables: dict[str, Any], variable: str) -> Any:
+    """Return a variable from a module's `__dict__`, or None if it is missing. A lazy import is carried out.
 
     A lazy import of a module that is not installed stays as it is, since that is how programs declare an optional
     dependency. Any other error of the import is raised.
     """
+    value: Any = variables.get(variable)
     if type(value) is not _LAZY_IMPORT:
         return value
     waiting = set(_sys.lazy_modules)
     try:
-        return value.resolve()
+        variables[variable] = target = value.resolve()  # the import may have put a submodule under this name
     except ModuleNotFoundError as error:
         if any(_is_within(name, error.name) for name in waiting):
             return value
         raise
+    return target
 
 
 def import_waiting(is_wanted: Callable[[str], bool]) -> None:
@@ -60,9 +62,20 @@ def import_waiting(is_wanted: Callable[[str], bool]) -> None:
     tried: set[str] = set()
     while waiting := set(getattr(sys, "lazy_modules", ())) - tried:
         tried |= waiting
-        for name in sorted(waiting):
-            if is_wanted(name.partition(".")[0]):
-                _import_if_module(name)
+        wanted = [name for name in sorted(waiting) if is_wanted(name.partition(".")[0])]
+        for name in wanted:
+            _bind_namesakes(name)
+        for name in wanted:
+            _import_if_module(name)
+
+
+def _bind_namesakes(name: str) -> None:
+    """Carry out each `lazy from .mail import mail` on the way to a module. Else the module would take that name."""
+    parts = name.split(".")
+    for depth in range(1, len(parts)):
+        parent = ".".join(parts[:depth])
+        _import_if_module(parent)
+        resolved(getattr(sys.modules.get(parent), "__dict__", {}), parts[depth])
 
 
 def _import_if_module(name: str) -> None:

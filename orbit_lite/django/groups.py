@@ -21,9 +21,9 @@ def import_tasks_modules() -> dict[str, dict[str, Any]]:
     """
     autodiscover_modules("tasks")
     names = [f"{application.name}.tasks" for application in apps.get_app_configs()]
-    modules = {name: imported_variables_of(sys.modules[name]) for name in names if name in sys.modules}
+    modules = {name: sys.modules[name] for name in names if name in sys.modules}
     import_own_modules({name.partition(".")[0] for name in modules})
-    return modules
+    return {name: imported_variables_of(module) for name, module in modules.items()}
 
 
 def declared_groups() -> dict[str, Jobs]:

@@ -36,11 +36,12 @@ def load_actors(module: str) -> list[type]:
     """
     imported = import_actors(module)
     try:
-        values = imported_variables_of(imported).values()
         import_own_modules([module.partition(".")[0]])  # they may add jobs to a group
+        values = imported_variables_of(imported).values()
     except (Exception, SystemExit) as error:
         raise ConfigurationError(
-            f"a lazy import of actor module {module!r} failed: {describe_failure(error)}"
+            f"a lazy import of actor module {module!r} failed: {describe_failure(error)}. "
+            "If that import must not run at the start, move it into the function that needs it"
         ) from error
     classes = classes_in(value for value in values if issubclass(type(value), ActorGroup) or actor_type_of(value))
     if not classes:

@@ -46,7 +46,8 @@ def variables_of(module: object) -> dict[str, Any]:
 
 def imported_variables_of(module: object) -> dict[str, Any]:
     """Return the global variables of a module, after carrying out its lazy imports. Raises what those raise."""
-    return {name: resolved(value) for name, value in variables_of(module).copy().items()}
+    variables = variables_of(module)
+    return {name: resolved(variables, name) for name in list(variables)}
 
 
 def import_own_modules(packages: Container[str]) -> None:
@@ -61,10 +62,11 @@ def import_own_modules(packages: Container[str]) -> None:
             return True
         if package in sys.stdlib_module_names or package == "__main__":
             return False
-        if package in sys.modules:
-            return is_own_file(variables_of(sys.modules[package]).get("__file__") or "")
-        spec = find_spec(package)
-        return spec is not None and is_own_file(spec.origin or "")
+        spec = variables_of(sys.modules[package]).get("__spec__") if package in sys.modules else find_spec(package)
+        if spec is None:
+            return False
+        folders = spec.submodule_search_locations or ()  # a folder without `__init__.py` has no origin
+        return any(map(is_own_file, [spec.origin or "", *(os.path.join(one, "__init__.py") for one in folders)]))
 
     import_waiting(is_own)
 

@@ -49,7 +49,9 @@ def describe_failure(error: BaseException, function: str = "<module>") -> str:
         function: the name of the user's function in which the error occurred. The location is taken from the
             traceback's innermost frame of a function with this name.
     """
-    what = traceback.format_exception_only(error)[-1].strip()
+    report = traceback.TracebackException(type(error), error, None)
+    report.__notes__ = []  # they would come last, and Python adds one to the error of a lazy import
+    what = [*report.format_exception_only()][-1].strip()
     if isinstance(error, SyntaxError):
         file, number, code = error.filename, error.lineno, error.text
     else:

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from orbit_lite.cli.main import main
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.node.setup import load_actors
 from tests import needs
 from tests.laws.styles.styles import restyled
@@ -164,3 +165,41 @@ from made.orders import Order
 print(Order().from_json('{"extra": {"@type": "type.googleapis.com/stock.Item", "name": "tea"}}').extra.value)
 """
     assert run(tmp_path, "-c", program) == run(tmp_path, "-c", program, mode="normal") == r"b'\n\x03tea'"
+
+
+def save(folder, sources):
+    for name, source in sources.items():
+        path = folder / f"{name}.py"
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(source, encoding="utf-8")
+
+
+LOAD = "from orbit_lite.node.setup import load_actors\nnames = [cls.__name__ for cls in load_actors({!r})]\n"
+
+
+@pytest.mark.parametrize("module", ["shop", "post"])
+def test_a_function_that_has_its_modules_name_stays_a_function(module, tmp_path):
+    sources = {
+        "shop": f"import post\n{STOCK}",
+        "post/__init__": f"lazy from .mail import SENDER, mail\n{STOCK}",
+        "post/mail": "SENDER = 'ann'\ndef mail(): return 'sent'",
+    }
+    save(tmp_path, sources)
+    assert run(tmp_path, "-c", f"{LOAD.format(module)}import post\nprint(post.mail())", mode="normal") == "sent"
+
+
+def test_a_node_finds_jobs_in_a_folder_without_an_init_file(tmp_path):
+    sources = {
+        "shop": f"import views\nfrom styled_group import jobs\n{STOCK}",
+        "styled_group": GROUP,
+        "views": "lazy import post.mail",
+        "post/mail": MAIL,
+    }
+    save(tmp_path, sources)
+    assert "mail" in run(tmp_path, "-c", f"{LOAD.format('shop')}print(*names)", mode="normal").split()
+
+
+def test_the_error_of_a_lazy_import_has_its_cause_and_says_what_to_do(load):
+    load("lazy", styled_shop=f"from styled_s3 import upload\n{STOCK}", styled_s3="raise RuntimeError('no bucket')")
+    with pytest.raises(ConfigurationError, match=r"RuntimeError: no bucket.*move it into the function"):
+        load_actors("styled_shop")

@@ -103,7 +103,7 @@ def _is_namesake(cls: type, name: str, bases: list[list[str]]) -> bool:
 def _look_up(module: str, qualified_name: str) -> type | None:
     """Return the exception class that a loaded module has under a name."""
     outer, *inner = qualified_name.split(".")
-    found = resolved(variables_of(sys.modules.get(module)).get(outer))
+    found = resolved(variables_of(sys.modules.get(module)), outer)
     for name in inner:
         found = getattr(found, name, None)
     return found if isinstance(found, type) and issubclass(found, Exception) else None
