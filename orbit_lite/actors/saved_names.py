@@ -15,7 +15,6 @@ SAVED_NAMES = {
     "actors.queries.search.InDoubt": "durable._search.InDoubt",
     "actors.state.BadState": "durable._state.BadState",
     "actors.threads.job.NotBegun": "NotBegun",
-    "actors.transactions.fingerprints._NoData": "NoData",
     "actors.transactions.running._Again": "actors.transactions.running._Again",
     "actors.turns.declared.Misuse": "durable._declared.Misuse",
     "actors.turns.unserved.Interrupted": "Interrupted",
