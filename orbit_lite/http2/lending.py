@@ -15,6 +15,7 @@ as it is read. So busy streams end up with equal shares.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from orbit_lite.http2.http2_config import Http2Config
@@ -30,9 +31,11 @@ class Reserve:
 
     Attributes:
         free: the bytes by which the flow-control windows may still be enlarged, in total.
+        lendable: the bytes that are left for loans. Without them, each connection gets only one loan at a time.
     """
 
     free: float = math.inf
+    lendable: float = math.inf
 
 
 def first_window(config: Http2Config) -> int:
@@ -54,7 +57,7 @@ class Lending:
 
     Args:
         budget: the limit, in bytes, for all windows of the connection together. None means no limit.
-        reserve: a further limit, on the sum of the stretches of several connections.
+        reserve: a further limit, on the stretches and the loans of several connections.
     """
 
     __slots__ = ("_budget", "_messages", "_reserve", "_stretched", "_waiting", "lent")
@@ -65,16 +68,14 @@ class Lending:
         self.lent = 0
         self._messages: dict[int, int] = {}
         self._stretched: dict[int, int] = {}
-        self._waiting: dict[int, int] = {}
+        self._waiting: dict[int, tuple[int, Callable[[], bool] | None]] = {}
 
-    def ask(self, stream_id: int, size: int, windows: int) -> bool:
+    def ask(self, stream_id: int, size: int, permit: Callable[[], bool] | None) -> None:
         """Request `size` bytes of extra flow-control window for a stream, to receive the rest of a message.
 
-        Return whether the window is granted now. If not, the stream waits in a queue, and a later call of `next`
-        grants the window.
+        The stream waits in a queue until `next` grants the window. Others pass it while `permit` returns False.
         """
-        self._waiting.setdefault(stream_id, size)
-        return len(self._waiting) == 1 and self.next(windows) is not None
+        self._waiting.setdefault(stream_id, (size, permit))
 
     def next(self, windows: int) -> tuple[int, int] | None:
         """Grant extra window to the stream that has waited longest for it, if the connection's budget allows.
@@ -82,14 +83,17 @@ class Lending:
         Returns:
             The stream's id and the granted bytes, or None if nothing was granted.
         """
-        for stream_id, size in self._waiting.items():
+        for stream_id, (size, permit) in self._waiting.items():
+            if permit is not None and not permit():
+                continue
             before = self._messages.get(stream_id, 0)
             is_alone = len(self._messages) == bool(before)
-            if not is_alone and self.lent + size + windows > self._budget:
+            if not is_alone and size > min(self._budget - self.lent - windows, self._reserve.lendable):
                 return None
             del self._waiting[stream_id]
             self._messages[stream_id] = before + size
             self.lent += size
+            self._reserve.lendable -= size
             return stream_id, size
         return None
 
@@ -109,6 +113,7 @@ class Lending:
         self._waiting.pop(stream_id, None)
         size = self._messages.pop(stream_id, 0)
         self.lent -= size
+        self._reserve.lendable += size
         return size
 
     def stretch(self, stream_id: int, size: int, windows: int, returnable: int = 0) -> int:

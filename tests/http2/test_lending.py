@@ -34,11 +34,37 @@ def test_the_windows_of_all_streams_together_take_the_budget(streams: int, budge
     assert first_window(Http2Config(max_concurrent_streams=streams, request_budget=budget)) == window
 
 
+def borrows(lending, stream_id, size, *, windows, permit=None):
+    """Ask for a loan, and return whether it is granted at once."""
+    lending.ask(stream_id, size, permit)
+    return lending.next(windows) == (stream_id, size)
+
+
+def test_others_pass_a_stream_that_has_no_permit_and_it_keeps_its_place() -> None:
+    lending, permits = Lending(100), [False]
+    assert not borrows(lending, 1, 60, windows=0, permit=lambda: permits[0])
+    assert borrows(lending, 3, 60, windows=0)
+    assert not borrows(lending, 5, 60, windows=0)
+    permits[0] = True
+    lending.end(3)
+    assert lending.next(0) == (1, 60)
+
+
+def test_each_connection_gets_one_loan_when_all_together_have_borrowed_enough() -> None:
+    reserve = Reserve(lendable=100)
+    first, second = Lending(1000, reserve), Lending(1000, reserve)
+    assert [borrows(first, number, 50, windows=0) for number in (1, 3, 5)] == [True, True, False]
+    assert [borrows(second, number, 50, windows=0) for number in (1, 3)] == [True, False]
+    first.end(1)
+    first.end(3)
+    assert second.next(0) == (3, 50)
+
+
 def test_loans_are_given_in_the_order_in_which_they_were_asked_for() -> None:
     lending = Lending(100)
-    assert lending.ask(1, 60, windows=0)
-    assert not lending.ask(3, 50, windows=0)
-    assert not lending.ask(5, 10, windows=0), "there would be room, but stream 3 would wait for ever"
+    assert borrows(lending, 1, 60, windows=0)
+    assert not borrows(lending, 3, 50, windows=0)
+    assert not borrows(lending, 5, 10, windows=0), "there would be room, but stream 3 would wait for ever"
     assert lending.is_waiting(3)
     assert lending.repay(1) == 60
     assert [lending.next(0), lending.next(0), lending.next(0)] == [(3, 50), (5, 10), None]
@@ -46,20 +72,20 @@ def test_loans_are_given_in_the_order_in_which_they_were_asked_for() -> None:
 
 def test_a_message_larger_than_the_budget_is_received_alone() -> None:
     lending = Lending(100)
-    assert lending.ask(1, 10, windows=0)
-    assert not lending.ask(3, 1000, windows=0)
+    assert borrows(lending, 1, 10, windows=0)
+    assert not borrows(lending, 3, 1000, windows=0)
     lending.end(1)
     assert lending.next(500) == (3, 1000)
-    assert lending.ask(3, 50, windows=500), "the same message needs more"
-    assert not lending.ask(5, 1, windows=0)
+    assert borrows(lending, 3, 50, windows=500), "the same message needs more"
+    assert not borrows(lending, 5, 1, windows=0)
     assert lending.repay(3) == 1050
 
 
 def test_a_stream_that_leaves_the_queue_does_not_delay_others() -> None:
     lending = Lending(100)
-    assert lending.ask(1, 100, windows=0)
-    assert not lending.ask(3, 100, windows=0)
-    assert not lending.ask(5, 100, windows=0)
+    assert borrows(lending, 1, 100, windows=0)
+    assert not borrows(lending, 3, 100, windows=0)
+    assert not borrows(lending, 5, 100, windows=0)
     lending.end(3)
     lending.end(1)
     assert lending.next(0) == (5, 100)
@@ -70,7 +96,7 @@ def test_a_window_grows_by_half_of_what_others_leave_of_the_budget() -> None:
     assert lending.stretch(1, 60, windows=10) == 60
     assert lending.stretch(1, 60, windows=10) == 0
     assert lending.stretch(3, 60, windows=10) == 50
-    assert lending.ask(5, 500, windows=10), "a message waits for messages only"
+    assert borrows(lending, 5, 500, windows=10), "a message waits for messages only"
     lending.end(5)
     lending.end(1)
     assert lending.stretch(3, 60, windows=10) == 10
@@ -79,7 +105,7 @@ def test_a_window_grows_by_half_of_what_others_leave_of_the_budget() -> None:
 def test_a_stretched_window_gives_back_what_was_read_while_a_message_waits() -> None:
     lending = Lending(200)
     assert lending.stretch(1, 60, windows=0) == 60
-    assert [lending.ask(3, 10, windows=0), lending.ask(5, 150, windows=0)] == [True, False]
+    assert [borrows(lending, 3, 10, windows=0), borrows(lending, 5, 150, windows=0)] == [True, False]
     assert lending.stretch(1, 60, windows=0, returnable=25) == -25
     assert lending.next(0) == (5, 150)
 

@@ -81,7 +81,7 @@ class Flow:
         for waiter in waiters:
             waiter.fire_soon()
 
-    def expect(self, entry: object, size: int, *, more_follow: bool = False) -> None:
+    def expect(self, entry: object, size: int, *, more_follow: bool = False, permit: object = None) -> None:
         """Do nothing, since there is no window to widen."""
 
     reopen = expect

@@ -54,7 +54,7 @@ class Arriving:
     def reopen(self, size: int) -> None:
         self.reopened += size
 
-    def expect(self, size: int, *, more_follow: bool) -> None:
+    def expect(self, size: int, *, more_follow: bool, permit: object) -> None:
         self.expected.append(size)
 
     async def wait(self, until: float | None = None) -> bool:

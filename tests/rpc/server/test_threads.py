@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from types import SimpleNamespace
 from unittest.mock import create_autospec
 
@@ -322,7 +322,7 @@ async def test_a_shed_call_is_not_executed_unless_its_handler_has_begun(blocker,
     assert blocker.steps == [b"block", "returned"]
 
 
-@pytest.mark.parametrize("size", [30_000, 300_000], ids=["in one frame", "in many frames"])
+@pytest.mark.parametrize("size", [30_000, 100_000], ids=["in one frame", "in many frames"])
 @pytest.mark.parametrize(("other", "executed"), [(InThread(), Executed.NO), (PartlyInThread(), Executed.MAYBE)])
 async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(blocker, other, executed, size):
     async with serving(service(blocker.handle), other, max_threads=1, max_waiting=3 * size) as (server, channel):
@@ -339,6 +339,48 @@ async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(b
         blocker.release.set()
         await asyncio.gather(asking, *waiting)
         assert (server._gate.load.size, server._calls.threads.waiting) == (0, 0)
+
+
+@pytest.mark.parametrize("clients", [1, 8])
+async def test_a_batch_of_large_requests_waits_at_its_callers_and_delays_no_other_method(blocker, clients):
+    class Asynchronous(HealthLike):
+        async def check(self, request):
+            return HealthCheckResponse()
+
+    large, config = bytes(1_000_000), {"max_threads": 1, "max_waiting": 18_000_000}
+    async with (
+        serving(service(blocker.handle), Asynchronous(), **config) as (server, channel),
+        AsyncExitStack() as stack,
+    ):
+        others = [await stack.enter_async_context(Channel("127.0.0.1", server.port)) for _ in range(clients - 1)]
+        asking = await blocker.begin(channel)
+        calls = [asyncio.create_task(ask(one, large)) for one in [channel, *others] * (24 // clients)]
+        await until(lambda: len(server._calls) == 25 or any(call.done() for call in calls))
+        await until(lambda: server._calls.threads.waiting >= 3)
+        for _ in range(12):
+            await channel.unary_unary("/test.Service/Check", HealthCheckRequest(service="x" * 1_000_000), bytes)
+        calls.pop().cancel()
+        blocker.release.set()
+        await asking
+        assert await asyncio.gather(*calls) == [[large]] * 23
+
+
+async def test_an_upload_that_has_its_thread_passes_the_requests_that_wait_for_it():
+    large, path = bytes(1_000_000), "/test.Service/Upload"
+    counting = Handler(in_thread(lambda parts: b"%d" % len(list(parts))), Cardinality.STREAM_UNARY, bytes, bytes)
+    uploads = SimpleNamespace(__mapping__=lambda: {path: counting})
+    async with serving(service(bytes), uploads, max_threads=1, max_waiting=8_000_000) as (
+        server,
+        channel,
+    ):
+        async with channel.request(path, Cardinality.STREAM_UNARY, bytes, bytes, timeout=PATIENCE) as upload:
+            await upload.send_message(large)
+            await until(lambda: server._calls.threads.busy)
+            calls = asyncio.gather(*(ask(channel, large) for _ in range(12)))
+            await until(lambda: server._calls.threads.waiting >= 2)
+            await upload.send_message(large, end=True)
+            assert await upload.recv_message() == b"2"
+        assert await calls == [[large]] * 12
 
 
 async def test_a_request_that_has_got_its_thread_counts_no_more():

@@ -8,8 +8,9 @@ from typing import Any, Protocol
 
 
 class Threads(Protocol):
-    """The part of `ServerThreads` that `in_thread` uses. That class and `Job` import calls, so calls name neither."""
+    """The part of `ServerThreads` that calls and `in_thread` use. It and `Job` import calls, so calls name neither."""
 
+    def permits(self, path: str, connection: Any) -> bool: ...
     def submit(self, job: Any, call: Any) -> None: ...
     async def outlast(self, job: Any, call: Any) -> None: ...
 

@@ -16,12 +16,14 @@ from orbit_lite._base.background import create_task
 from orbit_lite._base.runtime.internals import allow_pending, running_loop
 from orbit_lite.errors import Executed, LoadShed, Status
 from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.log_limit import LogLimit
 from orbit_lite.rpc.method import is_health
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.server.queueing import QueueWatch
 from orbit_lite.rpc.server.routes import Route
+from orbit_lite.rpc.server.threads.back_pressure import BackPressure
 from orbit_lite.rpc.server.threads.def_handlers import has_in_thread
 from orbit_lite.rpc.wire.errors import CODE_METADATA
 from orbit_lite.rpc.wire.overload import is_critical, shed_reply
@@ -50,6 +52,7 @@ class ServerThreads:
         self._pools: dict[str, ThreadPool] = {}
         self._watch: asyncio.Task[None] | None = None
         self._warnings = LogLimit()
+        self._pressure = BackPressure(config.max_waiting // 4)
 
     @property
     def busy(self) -> int:
@@ -75,6 +78,10 @@ class ServerThreads:
         return self._pools[name]
 
     # ---------------------------------------------------------------- one job of a running call
+
+    def permits(self, path: str, connection: Connection) -> bool:
+        """Return whether the rest of a large request may come now; see `BackPressure.permits`."""
+        return self._pressure.permits(path, connection)
 
     def submit(self, job: Job, call: ServerCall[Any, Any]) -> None:
         """Run a job as soon as a thread is free, or shed it after `max_thread_wait` or for lack of memory."""
@@ -107,9 +114,11 @@ class ServerThreads:
         def free() -> None:
             jobs.withdraw_waiting = None
             call.stream.free(counted)
+            self._pressure.remove(call.method.path, counted)
 
         jobs.withdraw_waiting = withdraw
         counted = call.stream.hold(call._request_size)
+        self._pressure.add(call.method.path, counted)
         job.after_wait(free)
 
     def _has_done_nothing(self, call: ServerCall[Any, Any]) -> bool:

@@ -1,0 +1,59 @@
+"""Leave large requests with their callers while enough requests already wait for a thread.
+
+Only a method that has such requests is held back. Its new calls would wait for a thread anyway, so they lose no time,
+and no busy thread waits for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict
+from contextvars import Context
+
+from orbit_lite.rpc.link.connection import Connection
+
+#: Seconds after which a further connection may send, if there is still room. All at once would exceed the budget.
+_PAUSE = 0.01
+
+
+class BackPressure:
+    """Counts the requests that wait for a thread, and says which connections may send more.
+
+    Args:
+        limit: the bytes of such requests from which further ones are held back.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._room = limit
+        self._waiting: Counter[str] = Counter()  # by the path of their method
+        self._held_back: OrderedDict[Connection, None] = OrderedDict()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def add(self, path: str, size: int) -> None:
+        """Record that a request begins to wait for a thread."""
+        self._room -= size
+        self._waiting[path] += 1
+
+    def remove(self, path: str, size: int) -> None:
+        """Undo `add`, and let another request take the place."""
+        self._room += size
+        self._waiting[path] -= 1
+        self._resume_one()
+
+    def permits(self, path: str, connection: Connection) -> bool:
+        """Return whether the rest of a large request may come now. If not, the connection gets its turn later."""
+        if self._room > 0 or not self._waiting[path]:
+            return True
+        self._held_back[connection] = None
+        return False
+
+    def _resume_one(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        while self._held_back and self._room > 0:
+            connection, _ = self._held_back.popitem(last=False)
+            if connection.ended is None and connection.h2.lend():
+                connection.outbox.sent()
+                self._timer = connection.loop.call_later(_PAUSE, self._resume_one, context=Context())
+                return
