@@ -50,6 +50,13 @@ async def test_only_a_yes_of_the_handler_arrives_as_yes(scene, way, client):
     assert payments.runs == len(ERRORS)
 
 
+@pytest.mark.parametrize("package", ["orbit.consensus", "orbit.lite"])
+async def test_a_refusal_of_a_nodes_service_does_not_arrive_as_yes(scene, package):
+    error = await scene.failure(Service(raising(errors.ParseError("no id")), f"/{package}.Example/Ask"))
+    assert isinstance(error, errors.ParseError)
+    assert error.executed is MAYBE
+
+
 @pytest.mark.parametrize("way", WAYS)
 async def test_a_gateway_does_not_turn_a_lost_write_into_yes(scene, way):
     mail = await scene.channel(await scene.serve(Service(raising(ProposalLost("no majority")), NOTIFY)))

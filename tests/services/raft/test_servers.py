@@ -9,7 +9,8 @@ import pytest
 from grpclib.server import Server as GrpclibServer
 
 from orbit_lite import ConnectionPool, GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, start_raft_server
-from orbit_lite.model import Identity, Role, VoteRequest
+from orbit_lite.errors import Executed, ParseError
+from orbit_lite.model import HeartBeat, Identity, Role, VoteRequest
 from orbit_lite.raft import ChangeRefused, ClusterMismatch, NotLeader, ProposalLost, WipedNode
 from orbit_lite.rpc import Channel
 from orbit_lite.security import ClusterCredentials, CredentialFiles
@@ -34,13 +35,14 @@ class Members:
         self.addresses = {name: f"127.0.0.1:{port}" for name, port in self.ports.items()}
         self.stores = {name: MemoryLogStore() for name in NAMES}
         self.credentials = {}
-        self.machines, self.cleanups = {}, {}
+        self.machines, self.transports, self.cleanups = {}, {}, {}
 
     async def start(self, name):
         cleanup = self.cleanups[name] = AsyncExitStack()
         credentials = self.credentials.get(name)
         pool = await cleanup.enter_async_context(ConnectionPool(ssl=credentials))
         transport = GrpcRaftTransport(name, self.addresses, pool=pool)
+        self.transports[name] = transport
         cleanup.push_async_callback(transport.close)
         machines = self.machines[name] = {"data": Ledger(), "book": Book(File())}
         config = replace(CONFIG, election_timeout_min=0.3, election_timeout_max=0.6, heartbeat_interval=0.1)
@@ -227,3 +229,11 @@ async def test_a_member_needs_its_own_certificate(members, authority, shown):
     with pytest.raises(OrbitError, match=None if shown == "no certificate" else "speaks in the name of"):
         await members.ask_for_vote(B)
     assert node.get_current_term() < 99
+
+
+async def test_a_leader_says_no_to_a_command_that_it_refuses(members):
+    """The follower would report a MAYBE as a lost command."""
+    leader, follower, _ = await members.start_all()
+    with pytest.raises(ParseError, match="refuses the command") as refused:
+        await members.transports[follower.node_id].forward_proposal(leader.node_id, [HeartBeat()])
+    assert refused.value.executed is Executed.NO

@@ -100,10 +100,16 @@ class _Adapter:
         try:
             call = _Call(self.method, stream, self.recognise(stream.peer.cert() or None))
             if self.guard is None or await _admit(self.guard, call, stream):
-                with call_scope(call.context):
-                    await self.handle(stream)
+                await self._handle_in_scope(call, stream)
         except OrbitError as error:
-            await _send_status(stream, status_of(error))
+            await _send_status(stream, without_yes(status_of(error)))
+
+    async def _handle_in_scope(self, call: _Call, stream: Any) -> None:
+        with call_scope(call.context):
+            try:
+                await self.handle(stream)
+            except OrbitError as error:
+                await _send_status(stream, status_of(error))  # which reads the current call
 
 
 class _Call:
