@@ -88,7 +88,7 @@ class Load:
         #: The size above which windows are kept small. The rest of the limit is for data that peers may still send.
         self.tight = limit // 4
         #: For the windows of streams on long links, and for those of large requests.
-        self.reserve = Reserve(free=limit // 2, lendable=limit // 2)
+        self.reserve = Reserve(free=limit // 2, lendable=self.tight)
         #: The most that a message counts for, so that a single message may exceed the budget.
         self.largest = limit * 3 // 4
         #: Bytes of the streams that were ended in this turn of the loop. Their handlers free them in the next turn.
