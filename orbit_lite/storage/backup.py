@@ -62,8 +62,9 @@ IN_DATABASE = (
 )
 
 _ADVICE: Final = (
-    "Back up a running member with through=consensus.applied_index, after `await consensus.read()`. Start the "
-    "cluster if it is down. If no majority can run, call `orbit_lite.storage.describe(folder)` for each closed store, "
+    "Back up the member that led last, if it has stopped cleanly. Otherwise back up a running member with "
+    "through=consensus.applied_index, after `await consensus.read()`, and start the cluster if it is down. "
+    "If no majority can run, call `orbit_lite.storage.describe(folder)` for each closed store, "
     "take the one with the highest (last_term, last_index), and pass its last_index as through=. If you have "
     "compared a majority of the voters, that backup has every acknowledged write. It may also have others"
 )

@@ -102,10 +102,11 @@ def test_a_proposal_of_a_client_that_was_forgotten_is_not_applied_again() -> Non
     apply(sessions, "lost its answer", 1, giving(b"1"), index=5, since=4)
     for index in (6, 7, 8, 9):
         assert apply(sessions, f"other {index}", 1, giving(b""), index=index, since=index - 1) == b""
-    with pytest.raises(SessionForgotten, match="2 other clients came since") as caught:
+    with pytest.raises(SessionForgotten, match=r"2 other clients came since.*with a new `since`") as caught:
         apply(sessions, "lost its answer", 1, never, index=10, since=4)
     assert caught.value.executed is Executed.MAYBE
     assert len(sessions) == 2
+    assert apply(sessions, "lost its answer", 1, giving(b"2"), index=11, since=10) == b"2"
 
 
 class Client:

@@ -38,6 +38,8 @@ def describe_gaps(methods: list[Method], history: list[Call]) -> str:
             unvaried.append(f"{name} refused all variations of an accepted request: {_statuses(repeats)}")
     if unreached:
         unreached.append("Pass rows of the test's database, or valid requests, as known=[…].")
+        if any(call.status in ("UNAUTHENTICATED", "PERMISSION_DENIED") for call in history):
+            unreached.append("If a guard asks for a token, pass it as metadata={…}.")
     if unvaried:
         unvaried.append("If a method accepts a request only once, give it a test of its own, and name it in skip=[…].")
     return "\n".join(unreached + unvaried)

@@ -103,6 +103,7 @@ def test_a_backup_fails_if_it_could_lose_or_invent_a_write(orbit: Orbit, data_di
     arguments = "raft", "snapshot", "--data-dir", data_dir, "--out", tmp_path / "backup"
     told = orbit(*arguments)
     assert told.status != 0
+    assert "the node that led last" in told.err
     assert "--all for the node with the newest log" in told.err
     assert not (tmp_path / "backup").exists()
     assert orbit(*arguments, "--all", "--json").document["through"] == 6

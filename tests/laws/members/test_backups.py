@@ -98,7 +98,7 @@ async def test_a_follower_that_has_missed_a_write_gives_no_backup(new_store, tmp
         async with asyncio.timeout(0.5):
             await follower.stop(hand_over=end == "stops")
 
-        with pytest.raises(ConfigurationError, match="may lack acknowledged writes"):
+        with pytest.raises(ConfigurationError, match=r"may lack acknowledged writes.*the member that led last"):
             await writes_in(follower.store, tmp_path)
 
         assert await writes_in(follower.store, tmp_path, through=follower.core.last_index) == WRITES

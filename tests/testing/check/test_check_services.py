@@ -245,7 +245,7 @@ async def test_the_guard_of_an_app_gets_the_metadata_and_its_crash_is_found():
 
     app = ServerApp([service_of(echo)], guard=guard)
     await check_services(app, examples=2, metadata={"token": "sesame"})
-    with pytest.warns(UserWarning, match="never answered OK: UNAUTHENTICATED"):
+    with pytest.warns(UserWarning, match=r"never answered OK: UNAUTHENTICATED\n.*\n.*metadata="):
         await check_services(app, examples=2, metadata={"token": "open"})
     with pytest.raises(AssertionError, match=r"(?s)KeyError at .*test_check_services.py.*Do never answered OK"):
         await check_services(app, examples=2)
