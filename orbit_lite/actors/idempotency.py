@@ -18,8 +18,6 @@ from orbit_lite.model import InvocationRequest
 from orbit_lite.model.records import is_scheduled
 
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
-#: Matches an id that counts the calls which some code makes of one method; see `ActorCall.identify`.
-is_nested = re.compile(r"\.[0-9a-f]+-[0-9]+\Z").search
 
 
 def keyed_id(key: str, method: str, arguments: str) -> str:
@@ -67,11 +65,7 @@ def with_launcher(request: InvocationRequest, launcher: str) -> InvocationReques
     """Return a request about a run that names its caller `launcher`, beside the run's id and in the call's id."""
     id, *others = parse_run_arguments(request.arguments) or [None]
     call_id = request.call_id
-    # Otherwise another caller's key or id would give that caller's answer.
-    if is_nested(call_id):  # its position stays at the end
-        origin, _, position = call_id.rpartition(".")
-        call_id = f"{call_digest(origin, render_arguments([launcher]))}.{position}"
-    elif call_id:
+    if call_id:  # or another caller's key or id would give that caller's answer
         reservation, digest = reservation_id(call_id), call_digest(call_id, render_arguments([launcher]))
         call_id = f"{reservation}:{digest}" if reservation else f"{call_id}.{digest}"
     return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)

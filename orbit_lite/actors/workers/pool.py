@@ -177,9 +177,7 @@ class WorkerCall:
         self._due = due
         self._on_key_read = on_key_read
         self._is_accepted = is_accepted
-        patience = current_patience.get()
-        #: The origin of the function's `Patience`, or None if it gets none.
-        self._origin = None if patience is None else patience.next_id(name)
+        self._is_patient = current_patience.get() is not None
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
         self._is_killed = False
@@ -227,7 +225,7 @@ class WorkerCall:
     def _call_in(self, worker: _Worker) -> Any:
         levels = logs.levels()
         new_levels = None if levels == worker.levels else levels
-        request = self._call, (self._step_key, self._due), (self._is_accepted, self._origin), new_levels
+        request = self._call, (self._step_key, self._due), (self._is_accepted, self._is_patient), new_levels
         worker.levels = levels
         began = time.monotonic()
         try:

@@ -114,7 +114,7 @@ def _call(
     read_key: Callable[[str], str],
     call: bytes,
     step: tuple[str, int | None],
-    kind: tuple[bool, str | None],
+    kind: tuple[bool, bool],
     levels: dict[str, int] | None,
 ) -> _Outcome:
     if levels is not None:
@@ -122,11 +122,11 @@ def _call(
     step_key, due = step
     worker_step_key.set(partial(read_key, step_key))
     worker_due.set(due)
-    is_accepted, origin = kind
+    is_accepted, is_patient = kind
     if is_accepted:
         has_accepted_work.set()
-    if origin is not None:
-        current_patience.set(Patience(origin=lambda: origin))
+    if is_patient:
+        current_patience.set(Patience())
     try:
         function, args, keywords, annotated = unpack(call)
     except Exception as error:  # noqa: BLE001

@@ -249,7 +249,7 @@ class OrbitClient(ActorAccess):
         """
         patience = current_patience.get()
         if patience is not None and scope_of(self) is None:
-            tries = Tries(is_from_client=True, call_id=keyed_id or patience.next_id(f"{reference}.{method}"))
+            tries = Tries(is_from_client=True)
             send = partial(self._invoke, reference, method, held(args), timeout, keyed_id=keyed_id, tries=tries)
             work = patience.outlast(send, tries)
         elif self._idempotent is None or keyed_id:

@@ -24,12 +24,17 @@ pytestmark = pytest.mark.slow
 
 RETRIED = {"fail nothing": [2], "fail read": [2], "fail outbox": [2, 2], "fail_harmlessly call": [1, 1, 2]}
 PARKED = ["fail call", "fail callee", "fail transaction"]
-#: Jobs that call actors through their node, an `OrbitClient`, a `BlockingClient`, and one in a worker process.
-JOBS = ["job", "client", "thread", "worker"]
-HOSTS = ["method", "settle", "settle_through", "in_method_step", "in_function_step", *JOBS]
-WITH_DUE_TIME = [f"{host} due" for host in ["settle", "in_function_step", *JOBS]]
+HOSTS = ["method", "settle", "settle_through", "in_method_step", "in_function_step", "job"]
+#: Jobs that call actors through an `OrbitClient`, a `BlockingClient`, and one in a worker process.
+CLIENTS = ["client", "thread", "worker"]
+WITH_DUE_TIME = ["settle due", "in_function_step due", "job due"]
 TRANSACTED = ["settle transacted", "service transacted"]
-CRASHED = [*map(" ".join, product(HOSTS, ["equal", "keyed", "timed", "left"])), *WITH_DUE_TIME, *TRANSACTED]
+CRASHED = [
+    *map(" ".join, product(HOSTS, ["equal", "keyed", "timed", "left"])),
+    *map(" ".join, product(CLIENTS, ["equal", "keyed", "left"])),
+    *WITH_DUE_TIME,
+    *TRANSACTED,
+]
 
 
 async def perform(client, name, has_restarted):
@@ -39,7 +44,7 @@ async def perform(client, name, has_restarted):
     try:
         if host == "method":
             await cashier.settle(name)
-        elif host in JOBS:
+        elif host in ("job", *CLIENTS):
             await client.actor(f"shop.settle_{host}", name).invoke("run", name, timeout=170)
         elif host.endswith("step"):
             await getattr(cashier, host)(name)
@@ -128,9 +133,15 @@ def test_a_repeated_call_with_other_arguments_raises_and_is_not_retried(outcome_
     assert "idempotency key" in problem
 
 
-@pytest.mark.parametrize("host", HOSTS)
+@pytest.mark.parametrize("host", [*HOSTS, *CLIENTS])
 def test_a_loop_over_the_work_that_is_left_goes_on_with_keys(outcome_of, host):
     assert outcome_of(f"{host} keyed") == ([1, 2, 3], "", [2, 3])
+
+
+@pytest.mark.parametrize("host", CLIENTS)
+def test_a_call_through_a_client_never_gets_another_calls_result(outcome_of, host):
+    assert outcome_of(f"{host} equal") == ([1, 2, 1, 2, 3], "", [3, 4, 5])
+    assert outcome_of(f"{host} left") == ([1, 2, 2, 3], "", [3, 4])
 
 
 @pytest.mark.parametrize("name", TRANSACTED)
