@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.call_log import client_log, log_call
+from orbit_lite.rpc.client.calls.time_limit import OF_TRANSPORT, TimeLimit
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.options import ClientOptions
 from orbit_lite.rpc.endpoint import Endpoint, without_interface
@@ -78,9 +79,8 @@ class Target:
         self.max_request_size = config.max_send_size or config.max_message_size
         self.max_reply_size = config.max_message_size
         self._max_result_size = LARGEST_MESSAGE
-        self._lowered: dict[
-            str, str
-        ] = {}  # the service config's fields, by the settings whose limits they have lowered
+        #: The service config's fields, by the settings whose limits they have lowered.
+        self._lowered: dict[str, str] = {}
         self.packed: bool | str = check_compression(options.get("compression")) is not None
         self.interceptors = options.get("interceptors", ())
         #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.
@@ -125,6 +125,10 @@ class Target:
                 target.max_reply_size = min(reply, self.max_reply_size)
                 target._max_result_size = min(reply, self._max_result_size)
         return target
+
+    def time_limit(self, started: float, timeout: float) -> TimeLimit | None:
+        """Return the limit for `name_timeout`, if a unary call has the timeout of a call that sets none."""
+        return (started, timeout, OF_TRANSPORT) if timeout == self.request_timeout else None
 
     def name_limit(self, error: OrbitError) -> None:
         """Let an error of this side name the service config's field, if that has set the limit which it names."""

@@ -279,6 +279,49 @@ async def test_an_error_names_the_timeout_of_the_service_config_if_that_has_expi
             assert any("service config" in note for note in getattr(caught.value, "__notes__", ())) is is_named
 
 
+def names_request_timeout(error):
+    return sum("`request_timeout` of 0.05 s" in note for note in getattr(error, "__notes__", ())) == 1
+
+
+@pytest.mark.parametrize("attempt_timeout", [None, 30])
+@every_client
+async def test_an_error_names_request_timeout_if_that_has_expired(client, attempt_timeout):
+    async def by_request(channel, **options):  # as betterproto's stubs call
+        async with channel.request(path, KINDS["unary_unary"], bytes, bytes, **options) as call:
+            await call.send_message(b"word", end=True)
+            await call.recv_message()
+
+    async with Stalling() as server:
+        await server.start()
+        path = server.paths["unary_unary"]
+        config = rpc.TransportConfig(request_timeout=0.05, attempt_timeout=attempt_timeout)
+        channel = await client(server, server.address, config=config)
+        for call in [server.call] if isinstance(channel, rpc.BlockingChannel) else [server.call, by_request]:
+            for timeout in None, 0.01, 0.06:
+                with pytest.raises(rpc.DeadlineExceeded) as caught:
+                    await call(channel, timeout=timeout)
+                assert names_request_timeout(caught.value) is (timeout is None)
+
+
+@every_client
+async def test_an_inherited_deadline_is_not_blamed_on_request_timeout(client):
+    async with Stalling() as server:
+        await server.start()
+        channel = await client(server, server.address)
+        with pytest.raises(rpc.DeadlineExceeded) as caught, rpc.deadline_scope(rpc.Deadline.after(0.02)):
+            await server.call(channel)
+        assert not any("`request_timeout` of" in note for note in getattr(caught.value, "__notes__", ()))
+
+
+@pytest.mark.parametrize("idempotent", [False, True])
+async def test_an_error_of_a_pools_function_names_request_timeout(idempotent):
+    async with Stalling() as server, rpc.ConnectionPool(rpc.TransportConfig(request_timeout=0.05)) as pool:
+        await server.start()
+        with pytest.raises(rpc.DeadlineExceeded) as caught:
+            await pool.call(server.address, lambda channel: server.call(channel, timeout=60), idempotent=idempotent)
+        assert names_request_timeout(caught.value)
+
+
 @pytest.mark.parametrize("client", RETRYING)
 async def test_retry_names_the_idempotent_methods(client, server):
     retry = rpc.RetryConfig(idempotent_methods={server.paths["unary_unary"]})
