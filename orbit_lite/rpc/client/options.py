@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, cast
 
 from orbit_lite._base.kinds import check_kind, checked_items
+from orbit_lite.config import suggestion
 from orbit_lite.rpc.endpoint import host_of_authority
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig, check_compression
@@ -111,7 +112,8 @@ def checked(client: object, options: Options, kind: type[Options]) -> Options:
     """
     for name in options:
         if name not in kind.__annotations__:
-            raise TypeError(f"{type(client).__name__}() got an unexpected keyword argument {name!r}")
+            hint = suggestion(name, kind.__annotations__)
+            raise TypeError(f"{type(client).__name__}() got an unexpected keyword argument {name!r}{hint}")
     return cast(Options, {**options, **_checked_values(options)})
 
 

@@ -55,6 +55,8 @@ def test_each_option_has_its_law_here_and_its_row_in_the_reference():
 async def test_an_unknown_option_is_refused(client, server):
     with pytest.raises(TypeError, match="unexpected keyword argument 'timeout'"):
         await client(server, server.address, timeout=1)
+    with pytest.raises(TypeError, match=r"'sll' \(did you mean ssl\?\)"):
+        await client(server, server.address, sll=True)
 
 
 @every_client
