@@ -40,7 +40,7 @@ from orbit_lite import (
     start_raft_server,
 )
 from orbit_lite.codec import CodecLimits
-from orbit_lite.rpc import ServerApp
+from orbit_lite.rpc import BreakerConfig, ServerApp
 from orbit_lite.services import OrbitTransactionService
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit.shared import HealthCheckRequest, HealthServiceStub
@@ -231,7 +231,8 @@ async def test_stand_ins_mocks_and_generators_pass(at):
     await app(at, services=iter([OrbitHealthService()]), interceptors=iter([note]))
     await channel(at, port=str(at.port), ssl="", interceptors=iter([note]), metadata=iter([("a", "b")]))
     config = type("Settings", (), asdict(TransportConfig()))()
-    await pool(at, config=config, retry=SimpleNamespace(**asdict(RetryConfig())), interceptors=iter([note]))
+    retry, breaker = SimpleNamespace(**asdict(RetryConfig())), SimpleNamespace(**asdict(BreakerConfig()))
+    await pool(at, config=config, retry=retry, breaker=breaker, interceptors=iter([note]))
     assert len(seen) == 4
 
     await stub(at, channel=SimpleNamespace(unary_unary=AsyncMock()), request=MagicMock())

@@ -8,11 +8,18 @@ from typing import Any
 import pytest
 
 from orbit_lite.errors import ConfigurationError, Status
-from orbit_lite.rpc.rpc_config import PoolConfig, RetryConfig, ServerConfig, TransportConfig, toward_nodes
+from orbit_lite.rpc.rpc_config import (
+    PoolConfig,
+    RetryConfig,
+    ServerConfig,
+    TransportConfig,
+    connect_timeout_of,
+    toward_nodes,
+)
 
 
 def test_the_transport_has_the_defaults_of_orbit_rs() -> None:
-    assert (TransportConfig()._connect_timeout, toward_nodes(TransportConfig()).keep_alive_interval) == (5, 30)
+    assert (connect_timeout_of(TransportConfig()), toward_nodes(TransportConfig()).keep_alive_interval) == (5, 30)
     assert asdict(TransportConfig()) == {
         "max_connections_per_endpoint": 10,
         "connect_timeout": "auto",

@@ -26,7 +26,7 @@ from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, BreakerState, is_fault
 from orbit_lite.rpc.client.calls.record import AttemptRecord, Holdup
 from orbit_lite.rpc.client.limit import ConcurrencyLimit
-from orbit_lite.rpc.rpc_config import BreakerConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig, open_time_of
 from orbit_lite.rpc.wire.overload import was_shed
 from orbit_lite.telemetry.metrics import Sample
 
@@ -49,7 +49,7 @@ class Admission:
         self._bounds_queue = bounds_queue
         self.config = config
         is_auto = config.open_time == config.max_open_time == AUTO
-        self.breaker = Breaker(config, config._open_time if is_auto else inf)
+        self.breaker = Breaker(config, open_time_of(config) if is_auto else inf)
         self.limit = ConcurrencyLimit(config.latency_tolerance)
         #: While this is false, calls need neither `admit` nor `succeeded`.
         self.is_active = self.limit.is_active

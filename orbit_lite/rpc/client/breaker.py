@@ -21,7 +21,7 @@ from math import inf
 
 from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, OverloadedError
-from orbit_lite.rpc.rpc_config import BreakerConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig, max_open_time_of, open_time_of
 from orbit_lite.rpc.wire.errors import CODE_METADATA, EXECUTED_METADATA
 
 #: The share of its calls with which an endpoint returns.
@@ -124,8 +124,8 @@ class Breaker:
         elif self.is_open:
             if now < self._avoided_until:  # the caller has no other endpoint, so the doubling begins anew
                 self._streak = 0
-            self._avoided_until = self.probe_at = now + self._config._open_time
-            self._lapses_at = min(self._lapses_at, now + self._config._max_open_time)
+            self._avoided_until = self.probe_at = now + open_time_of(self._config)
+            self._lapses_at = min(self._lapses_at, now + max_open_time_of(self._config))
         return True
 
     def awaits_probe(self, now: float) -> bool:
@@ -171,7 +171,7 @@ class Breaker:
         """
         if self.state(now) is not BreakerState.OPEN:
             self._streak = self._streak + 1 if self.is_open or now < self.recovered_at else 1
-            backoff = Backoff(self._config._open_time, self._config._max_open_time, growth=2.0, high=1.0)
+            backoff = Backoff(open_time_of(self._config), max_open_time_of(self._config), growth=2.0, high=1.0)
             self._avoided_until = now + backoff.after(self._streak, draw)
             self.probe_at = min(self._avoided_until, now + self._longest_refusal)
         self.probe_at = max(self.probe_at, now + at_least)

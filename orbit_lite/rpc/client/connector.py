@@ -22,7 +22,7 @@ from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
-from orbit_lite.rpc.rpc_config import TransportConfig
+from orbit_lite.rpc.rpc_config import TransportConfig, connect_timeout_of
 from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers
 
@@ -132,7 +132,7 @@ class Connector(Caller):
         - The rest of the delay is longer than `connect_timeout`.
         """
         wait = self._redial.next_dial - asyncio.get_running_loop().time()
-        patience = self.config._connect_timeout if self._is_reachable else 0.0
+        patience = connect_timeout_of(self.config) if self._is_reachable else 0.0
         if wait > patience and self.dialling is None and not self.is_closed:
             raise self._dial_error(f"{self._failure}; next attempt in {wait:.1f} s")
         return await self._connect(wait)

@@ -41,7 +41,7 @@ from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.log_limit import LogLimit
-from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig, connect_timeout_of
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
 
@@ -241,7 +241,7 @@ class PoolEndpoint:
             if self.assignment.is_current(slot, now):
                 return slot
             self.release(slot)  # the peer has changed its limit, or the process has forked
-        patience = self.config._connect_timeout
+        patience = connect_timeout_of(self.config)
         if deadline is not None:
             patience = min(patience, deadline.remaining(now))
         try:
