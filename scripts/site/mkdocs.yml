@@ -250,7 +250,7 @@ plugins:
             docstring_section_style: list
             docstring_options:
               warnings: false # a docstring lists only the parameters that need words
-            extensions: [unpack_typeddict] # shows each of `**options` as a parameter
+            extensions: [unpack_options.py] # shows each of `**options` as a parameter
             filters: public
             members_order: __all__
             separate_signature: true
