@@ -113,6 +113,7 @@ class Observer(NamedTuple):
     """
 
     call_ended: Callable[[Status | None, Stream | Exchange, OrbitError | None, float, bool], None]
+    note_unsent: Callable[[], None]
     connection_left: Callable[[], None]
 
 

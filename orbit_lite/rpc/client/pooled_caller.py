@@ -220,9 +220,11 @@ class PooledCaller(Caller):
         endpoint.ended(slot, status, self._started, self._stats)
         if error is not None or self._is_admitted or endpoint.admission.is_active:
             self._settle(status, slot, stream, error)
-        if endpoint.observers and stream is not None:
-            for observer in endpoint.observers:
+        for observer in endpoint.observers:
+            if stream is not None:
                 observer.call_ended(status, stream, error, self._started, self._stats is not None)
+            elif self._stats is not None:
+                observer.note_unsent()
 
     def _settle(
         self, status: Status | None, slot: Slot | None, stream: Stream | Exchange | None, error: OrbitError | None

@@ -53,7 +53,7 @@ class Member(Backend):
         super().__init__(pooled, pooled.admission.config)
         self.pooled = pooled
         self.channel = PooledChannel(pooled)
-        self.observer = Observer(self.call_ended, self.connection_left)
+        self.observer = Observer(self.call_ended, self.note_unsent, self.connection_left)
         #: Why it was last found down or unhealthy, and when; "" once it is ready.
         self.problem = ""
         self.failed_at = -inf

@@ -335,6 +335,23 @@ async def test_a_server_that_falls_silent_does_not_get_all_calls_for_having_been
         await stuck
 
 
+async def test_a_call_that_is_never_sent_does_not_make_a_server_look_silent(start):
+    quick, slow = await start("a"), await start("b")
+    async with BalancedChannel([quick.url, slow.url], metadata={"tenant": "one"}) as channel:
+        slow.gate.clear()
+        asyncio.get_running_loop().call_later(0.1, slow.gate.set)
+        while not (quick.calls and slow.calls):
+            await who(channel)
+        quick_one, slow_one = channel._group.members.values()
+        for _ in range(2):  # each server has its turn first
+            quick_one.latency = slow_one.latency / 1000  # however busy this machine is
+            with pytest.raises(ValueError, match="different values"):
+                await who(channel, metadata={"tenant": "other"})
+            await asyncio.sleep(slow_one.latency + 0.01)
+            assert await who(channel) == "a"
+            await who(channel)
+
+
 @pytest.fixture
 def two_addresses(monkeypatch):
     """Let each name have two addresses. Nothing is dialled: the tests look only at the channel's endpoints."""
