@@ -50,6 +50,8 @@ class RunEvent(StrEnum):
 ENDED: Final = (RunState.COMPLETED, RunState.FAILED, RunState.CANCELLED)
 #: The states of a run that has begun, and has neither paused nor ended.
 UNDER_WAY: Final = (RunState.RUNNING, RunState.WAITING)
+#: Why an open run stands still after a restore.
+CLUSTER_IS_PAUSED: Final = "the cluster is paused since a restore: `orbit-lite resume` lets the run go on"
 
 #: A replay can pause or end a run before anything has woken it, because changed code may do so at once.
 RUN_TRANSITIONS: Final[dict[RunState, dict[RunEvent, RunState]]] = {

@@ -17,7 +17,7 @@ from orbit_lite.actors.runs.problems import Problem, problem_of_waiting
 from orbit_lite.actors.runs.reading import saved_run
 from orbit_lite.actors.runs.rows import CANCEL, RunRow, RunView
 from orbit_lite.actors.runs.spaces import open_runs
-from orbit_lite.actors.runs.states import ENDED, RunState
+from orbit_lite.actors.runs.states import CLUSTER_IS_PAUSED, ENDED, RunState
 from orbit_lite.actors.turns.scope import scope_of
 from orbit_lite.actors.values.arguments import render_named
 from orbit_lite.actors.values.changes.stamps import UNSTAMPED
@@ -54,7 +54,6 @@ from orbit_lite.model.records import FAILED_RUN
 
 #: The answer to a parent that stops its child. The parent only looks whether that is still spreading.
 _NO_VIEW = cast(RunView, {})
-_CLUSTER_IS_PAUSED = "the cluster is paused since a restore: `orbit-lite resume` lets the run go on"
 
 
 class Operations:
@@ -166,7 +165,7 @@ class Operations:
         """Return a run's state for a caller, with an up-to-date message (`problem`) on what the run waits for."""
         services = self._services
         if run.status not in (*ENDED, RunState.PAUSED) and await self._host.engine.batcher.is_cluster_paused():
-            return {**run.view(), "problem": _CLUSTER_IS_PAUSED}
+            return {**run.view(), "problem": CLUSTER_IS_PAUSED}
         if run.status is RunState.QUEUED:
             return {**run.view(), "problem": await services.queueing.problem(run)}
         execution = self._executions.by_run.get(run.id)

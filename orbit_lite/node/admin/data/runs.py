@@ -25,7 +25,7 @@ from orbit_lite.actors.runs.query import FindRuns
 from orbit_lite.actors.runs.reading import latest_rows, saved_failures, saved_run, saved_trace, saved_traceback
 from orbit_lite.actors.runs.rows import RunRow, StepRow, child_id
 from orbit_lite.actors.runs.spaces import steps_range
-from orbit_lite.actors.runs.states import ENDED, StepKind, StepState
+from orbit_lite.actors.runs.states import CLUSTER_IS_PAUSED, ENDED, RunState, StepKind, StepState
 from orbit_lite.actors.values.arguments import KEYWORD, parse_arguments, render_named, split_stamps
 from orbit_lite.actors.values.methods import Method
 from orbit_lite.actors.workflows.actions import Action
@@ -142,7 +142,9 @@ class Runs(lite.RunsBase):
             missing = await self._missing.problem_of_queue(self._records, run.ticket.queue)
         if missing:
             shown.problem = f"{missing}; {shown.problem}".removesuffix("; ")
-        elif run.status == "running" and not self._system._workflows.engine.batcher.is_held():
+        elif run.status not in (*ENDED, RunState.PAUSED) and self._system._workflows.engine.batcher.is_held():
+            shown.problem = f"{CLUSTER_IS_PAUSED}; {shown.problem}".removesuffix("; ")
+        elif run.status == "running":
             with suppress(OrbitError, TimeoutError):
                 async with asyncio.timeout(_STATUS_TIMEOUT):
                     view: Any = await self._system.invoke(actor, f"{run.method}${Action.STATUS}", [run.id])
