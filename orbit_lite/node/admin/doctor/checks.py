@@ -518,7 +518,7 @@ def _calls(cluster: _Cluster) -> _Found:
     if (parked := max((patient.parked - patient.paused for patient in cluster.patients), default=0)) > 0:
         calls = "1 scheduled call is" if parked == 1 else f"{parked:,} scheduled calls are"
         fix = "`orbit-lite actors list --parked`, and `actors show` says why; then `actors retry`, or `actors cancel`"
-        yield Verdict.BAD, f"{calls} parked: no longer retried after too many failures", fix
+        yield Verdict.BAD, f"{calls} parked: only an operator can start another attempt", fix
     if (worst := max(cluster.patients, key=lambda patient: patient.failing, default=None)) and worst.failing:
         calls = "1 repeating call keeps" if worst.failing == 1 else f"{worst.failing} repeating calls keep"
         yield Verdict.BAD, f"{calls} failing", f"the log of {worst.name} names the actors, and `actors show` says why"
