@@ -500,8 +500,8 @@ CODES: dict[str, Explanation] = {
         "SessionForgotten",
         "A command was repeated so late that the cluster no longer knows whether it was applied.",
         "",
-        "Read the state to find out. Give each concurrent task its own `client`. "
-        "Use fewer client names than `raft.max_sessions`: a running cluster cannot change that limit.",
+        "Read the state to find out. Take `since` anew for each command, and give each concurrent task its own "
+        "`client`. Use fewer client names than `raft.max_sessions`: a running cluster cannot change that limit.",
     ),
     "ORB-3012": Explanation(
         "FoundedApart",

@@ -5,7 +5,7 @@ import sqlite3
 import subprocess
 import sys
 import uuid
-from contextlib import closing
+from contextlib import closing, nullcontext
 from decimal import Decimal
 
 import pytest
@@ -18,6 +18,7 @@ from orbit_lite import (
     WorkflowCancelled,
 )
 from orbit_lite.converters.commands import load_command
+from orbit_lite.errors import InvocationFailed
 from orbit_lite.storage.tail import read_tail
 from orbit_lite.testing.postgres import find_postgres
 from record_version import SCHEMA
@@ -119,7 +120,9 @@ async def check_runs(caller, commit):
         assert await run_of(caller, "paused").status() == "paused"
     await run_of(caller, "paused").resume()
     for name in STATUSES:
-        await caller.actor(Flow, name).send("go", "go")
+        is_late = name == "cancelled"  # its run has waited for the signal in vain
+        with pytest.raises(InvocationFailed, match="too late") if is_late else nullcontext():
+            await caller.actor(Flow, name).send("go", "go")
     assert {name: await run_of(caller, name).result(30) for name in RESULTS} == RESULTS
     for name in ("cleans_up", "cancelled"):
         with pytest.raises(WorkflowCancelled):
