@@ -21,7 +21,7 @@ from orbit_lite._base.background import Tasks
 from orbit_lite._base.runtime.outcomes import gather
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
 from orbit_lite.model import Directory, NodeId
-from orbit_lite.model.formats import LAST_RELEASE, RELEASED, STEPS_VERSION, steps_version
+from orbit_lite.model.formats import LAST_RELEASE, RELEASED, steps_version
 from orbit_lite.node.admin.status.client import AdminClient
 from orbit_lite.node.admin.status.reports import NodeReport
 from orbit_lite.node.cluster.consensus import NodeConsensus, ReplicatedState
@@ -115,11 +115,12 @@ class ReleaseCheck:
         self._tasks.spawn(self._run(), "check the members' releases")
 
     def _doubtful(self) -> set[_Member]:
-        """Return the other members, except those whose tags show that they are as new as this version."""
+        """Return the other members, except those whose tags show that they are as new as the last release."""
+        accepted = RELEASED[LAST_RELEASE]["steps"]
         return {
             _Member(node.id, node.url)
             for node in running_members(self._directory.members)
-            if node.id != self._node.node_id and steps_version(node.capabilities.tags) < STEPS_VERSION
+            if node.id != self._node.node_id and steps_version(node.capabilities.tags) < accepted
         }
 
     async def _run(self) -> None:

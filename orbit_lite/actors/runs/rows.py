@@ -333,7 +333,7 @@ class StepRow(Row):
     task: str = ""
     #: Changed code has asked for the step before older rows. The earlier code need not ask for it.
     is_added: bool = False
-    #: The outcome is added, and advances `context.now()` all the same. Release 0.15.0 ignores this.
+    #: The outcome is added, and advances `context.now()` all the same. It needs `STEPS_VERSION` 7.
     moves_time: bool = False
     calls: list[MadeCall] = field(default_factory=list)
     #: The step has failed after an effect that another attempt would repeat.
