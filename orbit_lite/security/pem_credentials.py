@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import EllipsisType
 from typing import TYPE_CHECKING
 
 from orbit_lite._base.kinds import wrong_kind
@@ -28,7 +29,7 @@ class PemCredentials(FixedCredentials):
         key: the certificate's key, without a password.
         roots: the CAs or self-signed certificates that this side trusts. With them, a server refuses each client that
             has no certificate from them. Without them, a server asks for no certificate, and a client trusts the
-            system's CAs.
+            system's CAs. None is refused, so that a missing secret cannot turn off the check of clients.
     """
 
     is_required = True
@@ -38,12 +39,15 @@ class PemCredentials(FixedCredentials):
         *,
         certificate: bytes | str | None = None,
         key: bytes | str | None = None,
-        roots: bytes | str | None = None,
+        roots: bytes | str | EllipsisType = ...,
     ) -> None:
         super().__init__(None)
         if (certificate is None) != (key is None):
             raise ConfigurationError("give both `certificate` and `key`, or neither")
-        chain, secret, trusted = _pem("certificate", certificate), _pem("key", key), _pem("roots", roots)
+        if roots is None:
+            raise ConfigurationError("`roots` is None, as from a variable that is not set; pass PEM, or leave it out")
+        chain, secret = _pem("certificate", certificate), _pem("key", key)
+        trusted = None if roots is ... else _pem("roots", roots)
         self._server, self._client = _contexts(trusted)
         self._can_serve = chain is not None
         if chain is not None and secret is not None:

@@ -128,6 +128,7 @@ def test_an_unusable_value_is_refused_at_once_and_not_shown(authority, self_sign
     key, certificate = self_signed["key"], self_signed["certificate"]
     for arguments, problem in [
         ({"roots": b""}, "`roots` is empty"),
+        ({"certificate": certificate, "key": key, "roots": None}, "`roots` is None"),
         ({"roots": "ca.crt"}, "not a path"),
         ({"roots": ssl.PEM_cert_to_DER_cert(certificate)}, "DER"),
         ({"roots": key}, "`roots` must be certificates"),
