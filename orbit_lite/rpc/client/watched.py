@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -12,6 +13,7 @@ from orbit_lite.codec import ServiceStub
 from orbit_lite.rpc.client.call import ClientCall, is_wrapped
 from orbit_lite.rpc.client.handover import FromThread
 from orbit_lite.rpc.client.inner_channel import AsyncChannel
+from orbit_lite.rpc.method import Cardinality
 from orbit_lite.rpc.wire.serialization import encoder
 
 R = TypeVar("R")
@@ -44,6 +46,23 @@ class WatchedFromThread(Watched):
 
     async def _unary_unary_later(self, *args: Any, **options: Any) -> Any:
         return await self.channel.unary_unary(*args, **options)
+
+
+def call_plain(
+    function: Callable[..., Any], shape: Cardinality, loop: asyncio.AbstractEventLoop, /, *args: Any, **options: Any
+) -> Any:
+    """Call a stub's plain method, and return its result. Raises TypeError if the channel's `loop` cannot run that."""
+    work = function(*args, **options)
+    expected, attribute = ("an async generator", "aclose") if shape.server_streaming else ("a coroutine", "__await__")
+    if asyncio.isfuture(work) and work.get_loop() is not loop:
+        work.cancel()  # or the caller's own loop would make the calls later
+    elif hasattr(work, attribute):
+        return work
+    elif asyncio.iscoroutine(work):
+        work.close()
+    raise TypeError(
+        f"the result of a stub's plain method: must be {expected}, not {type(work).__name__}; write `async def`"
+    )
 
 
 def twin_of(stub: Any, watched: Watched, metadata: object) -> object:

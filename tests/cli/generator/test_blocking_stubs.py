@@ -160,6 +160,41 @@ async def test_a_plain_method_of_an_asyncio_stub_runs_in_its_callers_thread(note
     await in_a_thread(notes, program)
 
 
+async def test_a_plain_method_that_makes_tasks_on_the_callers_loop_fails_and_leaves_none(notes):
+    class Doubling(notes.NotesStub):
+        def add(self, note, **options):
+            return asyncio.gather(super().add(note), super().add(note))
+
+    def program(channel):
+        with asyncio.Runner() as runner:  # it gives the thread an event loop, which does not run
+            with pytest.raises(TypeError, match=r"not _GatheringFuture; write `async def`"):
+                channel.stub(Doubling).add(notes.Note())
+            tasks = asyncio.all_tasks(runner.get_loop())
+            assert [task.cancelling() for task in tasks] == [1, 1]
+
+    await asyncio.wait_for(in_a_thread(notes, program), 10)
+
+
+async def test_a_plain_method_that_collects_a_stream_is_told_to_be_async(notes):
+    async def collect(replies):
+        return [reply async for reply in replies]
+
+    class Collecting(notes.NotesStub):
+        def list(self, empty, **options):
+            return collect(super().list(empty))
+
+    def program(channel):
+        with pytest.raises(TypeError, match="must be an async generator, not coroutine; write `async def`"):
+            channel.stub(Collecting).list()
+
+    await in_a_thread(notes, program)
+
+
+def test_a_method_of_a_blocking_stub_is_not_for_the_channels_call(notes):
+    with BlockingChannel("127.0.0.1:1") as channel, pytest.raises(TypeError, match="call it directly"):
+        channel.call(notes.NotesBlockingStub(channel).add, notes.Note())
+
+
 async def test_a_wrong_request_is_refused(notes):
     async def requests():
         yield notes.Note()
