@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from random import Random
 from types import SimpleNamespace
 from unittest.mock import create_autospec
 
@@ -363,6 +364,24 @@ async def test_a_batch_of_large_requests_waits_at_its_callers_and_delays_no_othe
         blocker.release.set()
         await asking
         assert await asyncio.gather(*calls) == [[large]] * 23
+
+
+@pytest.mark.parametrize(("size", "compression"), [(100_000, None), (1_000_000, "gzip")])
+async def test_requests_that_cannot_be_held_back_keep_no_large_request_from_the_queue(blocker, size, compression):
+    """They would pass it for as long as their callers keep sending."""
+    small, large = bytes(size), Random(0).randbytes(300_000)
+    async with (
+        serving(service(blocker.handle), max_threads=1, max_waiting=12 * size) as (server, channel),
+        Channel("127.0.0.1", server.port, compression=compression) as other,
+    ):
+        asking = await blocker.begin(channel)
+        calls = asyncio.gather(*(ask(other, small) for _ in range(4)))
+        await until(lambda: server._calls.threads.waiting == 4)
+        late = asyncio.create_task(ask(channel, large))
+        await until(lambda: server._calls.threads.waiting == 5)
+        blocker.release.set()
+        await asking
+        assert (await calls, await late) == ([[small]] * 4, [large])
 
 
 async def test_an_upload_that_has_its_thread_passes_the_requests_that_wait_for_it():

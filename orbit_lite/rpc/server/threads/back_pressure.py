@@ -1,7 +1,7 @@
-"""Leave large requests with their callers while enough requests already wait for a thread.
+"""Leave large requests with their callers while enough of them already wait for a thread.
 
-Only a method that has such requests is held back. Its new calls would wait for a thread anyway, so they lose no time,
-and no busy thread waits for them.
+Only a method that has such requests is held back, since its new calls would probably wait for a thread anyway. Small
+requests do not count: they cannot be held back, so they could keep the large ones out for ever.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _PAUSE = 0.01
 
 
 class BackPressure:
-    """Counts the requests that wait for a thread, and says which connections may send more.
+    """Counts the large requests that wait for a thread, and says which connections may send more.
 
     Args:
         limit: the bytes of such requests from which further ones are held back.

@@ -114,11 +114,13 @@ class ServerThreads:
         def free() -> None:
             jobs.withdraw_waiting = None
             call.stream.free(counted)
-            self._pressure.remove(call.method.path, counted)
+            if is_large:
+                self._pressure.remove(call.method.path, counted)
 
         jobs.withdraw_waiting = withdraw
         counted = call.stream.hold(call._request_size)
-        self._pressure.add(call.method.path, counted)
+        if is_large := call._has_large_request:
+            self._pressure.add(call.method.path, counted)
         job.after_wait(free)
 
     def _has_done_nothing(self, call: ServerCall[Any, Any]) -> bool:
