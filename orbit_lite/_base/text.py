@@ -35,13 +35,13 @@ def decode(data: bytes) -> str:
     return io.StringIO(text, newline=None).read()
 
 
-def read_small(file: IO[bytes], limit: int) -> bytes:
-    """Read a file or a pipe to its end. Raises ValueError, like `decode`, if it has more than `limit` bytes."""
+def read_small(file: IO[bytes], limit: int, advice: str = "") -> bytes:
+    """Read a file or a pipe to its end. Above `limit` bytes, raise a ValueError like `decode`, ending in `advice`."""
     data = bytearray()
     while piece := file.read(1 << 16):
         data += piece
         if len(data) > limit:
-            raise ValueError(f"is larger than the limit of {limit:,} bytes")
+            raise ValueError(f"is larger than the limit of {limit:,} bytes{advice}")
     return bytes(data)
 
 

@@ -165,10 +165,11 @@ def _read_text(text: str, what: str) -> str:
     if not text.startswith("@"):
         return text
     name, most = ("stdin", _MOST_PIPED_BYTES) if text == "@-" else (text[1:], _MOST_FILE_BYTES)
+    advice = "" if text == "@-" else "; pipe it to @- instead"
     try:
         with nullcontext(sys.stdin.buffer) if text == "@-" else path_of(name).open("rb") as file:
             try:
-                return decode(read_small(file, most))
+                return decode(read_small(file, most, advice))
             except ValueError as error:
                 raise ParseError(f"{what}: {quote(name)!r} {error}") from error
     except (OSError, ValueError) as error:

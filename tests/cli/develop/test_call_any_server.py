@@ -142,14 +142,16 @@ async def test_a_file_above_the_limit_of_a_message_is_refused_before_the_call(as
     file.write_bytes(b"{}".ljust((16 << 20) + 1))
     told = await ask([echo], STREAM, "-d", f"@{file}")
     assert (told.status, echo.calls) == (1, 1)
-    assert "is larger than the limit of 16,777,216 bytes" in told.err
+    assert "is larger than the limit of 16,777,216 bytes; pipe it to @- instead" in told.err
 
 
 async def test_an_endless_pipe_is_refused(ask, monkeypatch):
     endless = SimpleNamespace(read=lambda size: b" " * size)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=endless))
     monkeypatch.setattr("orbit_lite.cli.develop.call._MOST_PIPED_BYTES", 1 << 20)
-    assert "'stdin' is larger than the limit of 1,048,576 bytes" in (await ask([Echo()], STREAM, "-d", "@-")).err
+    told = await ask([Echo()], STREAM, "-d", "@-")
+    assert "'stdin' is larger than the limit of 1,048,576 bytes" in told.err
+    assert "pipe it" not in told.err
 
 
 async def test_descriptors_replace_reflection(ask, orbit):
