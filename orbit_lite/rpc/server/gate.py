@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Mapping
+from time import monotonic
 from typing import cast
 
-from orbit_lite.errors import DrainingError, Status
+from orbit_lite.errors import DrainingError, LoadShed, Status
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.call_log import log_call, server_log
@@ -15,9 +16,9 @@ from orbit_lite.rpc.link.budget import Load
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded, StreamReset
 from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.log_limit import LogLimit
 from orbit_lite.rpc.server.attributes import ServerAttributes
 from orbit_lite.rpc.server.lasting import Lasting
-from orbit_lite.rpc.server.places import Places
 from orbit_lite.rpc.wire.errors import CODE_METADATA, EXECUTED_METADATA, StatusReply
 from orbit_lite.rpc.wire.executed import refusing
 from orbit_lite.rpc.wire.headers import (
@@ -29,6 +30,7 @@ from orbit_lite.rpc.wire.headers import (
     trailer_headers,
 )
 from orbit_lite.rpc.wire.metadata import Headers, Metadata
+from orbit_lite.rpc.wire.overload import is_critical, shed_reply
 from orbit_lite.rpc.wire.status import status_of_http
 from orbit_lite.telemetry.metrics import OTHER_METHOD
 
@@ -55,7 +57,7 @@ class Gate:
         is_draining: whether only the services in `lasting` get new calls. It is also true once the server is closed.
         is_closed: whether no service gets new calls.
         load: the memory that the server's streams hold, and its budget.
-        places: counts the running calls, and knows how many may run.
+        capped: the running calls that count towards `max_concurrent_calls`. It is empty without that setting.
         response_head: the first headers of a refusal. A codec changes their content-type.
     """
 
@@ -63,10 +65,11 @@ class Gate:
         self.is_draining = False
         self.is_closed = False
         self.load = Load(attributes.config.max_waiting, "the server's max_waiting", self._evicted)
-        self.places = Places(attributes)
+        self.capped: set[object] = set()
         self.response_head: Headers = RESPONSE_HEAD
         self._attributes = attributes
         self._lasting = lasting
+        self._warnings = LogLimit()
         self._crowded: set[tuple[Connection, str]] = set()  # connections and paths; see `_evicted`
 
     def drain(self) -> None:
@@ -104,12 +107,24 @@ class Gate:
         elif self._crowded and self.is_crowded(stream):
             self.refuse(stream, refusing(CROWDED, head.path), head.path)
         elif (queue.is_due and (shed := queue.inspect(stream, block, head)) is not None) or (
-            self.places.held and (shed := self.places.inspect(block)) is not None
+            self.capped and (shed := self._shed_above_cap(block)) is not None
         ):
             self.refuse(stream, refusing(shed, head.path), head.path)
         else:
             return head
         return None
+
+    def _shed_above_cap(self, block: HeaderBlock) -> StatusReply | None:
+        """Return the status that sheds a new call because `max_concurrent_calls` run, or None if it may begin."""
+        cap = self._attributes.config.max_concurrent_calls
+        if cap is None or len(self.capped) < cap or is_critical(block.fields):
+            return None
+        cause = f"it runs max_concurrent_calls, {len(self.capped)}"
+        queue = self._attributes.queue
+        queue.shed += 1
+        if self._warnings.allows(monotonic()):
+            log.warning("overloaded: %s; %d calls shed so far", cause, queue.shed, extra={"code": LoadShed.orb_code})
+        return shed_reply(0.0, cause)
 
     def refuse(self, stream: Stream, reply: StatusReply, path: str = OTHER_METHOD) -> None:
         """Answer a request with a status, and count it as a failed call of the method with that `path`."""
