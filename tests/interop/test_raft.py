@@ -9,6 +9,7 @@ import asyncio
 import importlib
 from collections.abc import AsyncIterator, Sequence
 from importlib.resources import files
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -87,6 +88,7 @@ class Node:
         self.cluster_id = "default"
         self.founding = ""
         self.store: LogStore = MemoryLogStore("a store")
+        self.core = SimpleNamespace(configuration=SimpleNamespace(voters=()), last_index=0)
         self.asked: list[Request] = []
 
     async def handle(self, request: Request, *, transfer: bool = False) -> Response:
