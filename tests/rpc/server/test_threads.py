@@ -384,6 +384,28 @@ async def test_requests_that_cannot_be_held_back_keep_no_large_request_from_the_
         assert (await calls, await late) == ([[small]] * 4, [large])
 
 
+async def test_an_async_handlers_wait_for_a_thread_holds_back_no_request_that_needs_none(blocker):
+    @in_thread
+    def work():
+        pass
+
+    async def handler(stream):
+        if (await stream.recv_message())[0]:
+            await work()
+        await stream.send_message(b"done")
+
+    path, size = "/test.Service/Mixed", 1_000_000
+    mixed = SimpleNamespace(__mapping__=lambda: {path: Handler(handler, UNARY, bytes, bytes)})
+    async with serving(service(blocker.handle), mixed, max_threads=1, max_waiting=8 * size) as (server, channel):
+        asking = await blocker.begin(channel)
+        waiting = asyncio.gather(*(channel.unary_unary(path, b"\1" * size, bytes) for _ in range(2)))
+        await until(lambda: server._calls.threads.waiting == 2)
+        assert await channel.unary_unary(path, bytes(size), bytes) == b"done"
+        assert blocker.steps == [b"block"]
+        blocker.release.set()
+        await asyncio.gather(asking, waiting)
+
+
 async def test_an_upload_that_has_its_thread_passes_the_requests_that_wait_for_it():
     large, path = bytes(1_000_000), "/test.Service/Upload"
     counting = Handler(in_thread(lambda parts: b"%d" % len(list(parts))), Cardinality.STREAM_UNARY, bytes, bytes)

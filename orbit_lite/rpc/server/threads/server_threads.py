@@ -119,7 +119,8 @@ class ServerThreads:
 
         jobs.withdraw_waiting = withdraw
         counted = call.stream.hold(call._request_size)
-        if is_large := call._has_large_request:
+        # The thread of an `async def` handler may call that same method, and holding it back would then hang.
+        if is_large := call._has_large_request and has_in_thread(self._routes[call.method.path].func):
             self._pressure.add(call.method.path, counted)
         job.after_wait(free)
 
