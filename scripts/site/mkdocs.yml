@@ -65,19 +65,21 @@ nav:
       - Coming from grpclib or grpcio: grpc/migrate.md
       - Programs written for grpcio: grpc/grpcio.md
       - Troubleshooting: grpc/troubleshooting.md
-  - Network layer and Raft:
+  - Raft:
+      - Your first Raft cluster: raft/first-member.md
+      - Write a state machine: raft/state-machines.md
+      - Back up and restore Raft: raft/backups.md
+      - Assemble a member by hand: raft/by-hand.md
+  - Orbit-RS:
       - Orbit-RS's network layer: network/overview.md
+      - The connection pool: network/pool.md
+      - Statistics, errors and shutdown: network/monitoring.md
       - ConnectionService: network/connection-service.md
       - HealthService: network/health.md
-      - The connection pool: network/pool.md
       - Transaction messages: network/transactions.md
-      - Run three Raft nodes: network/three-raft-nodes.md
-      - Write a state machine: network/state-machines.md
-      - Raft in production: network/raft-in-production.md
-      - Back up and repair Raft: network/operate-raft.md
       - Converters: network/converters.md
-      - Statistics, errors and shutdown: network/monitoring.md
       - Property-test your converters: network/test-converters.md
+      - Actors in Python and Rust: app/orbit-rs.md
       - The etcd client: network/etcd-client.md
   - Applications:
       - Tutorial: app/tutorial.md
@@ -91,7 +93,6 @@ nav:
       - Web applications: app/web-frameworks.md
       - Synchronous code: app/synchronous-code.md
       - Go and Java: app/go-and-java.md
-      - Work with Orbit-RS: app/orbit-rs.md
       - Idempotency keys: app/idempotency-keys.md
       - Live updates: app/live-updates.md
       - Testing: app/testing.md
@@ -119,7 +120,6 @@ nav:
       - Back up and restore: cluster/back-up.md
       - Point-in-time recovery: cluster/point-in-time.md
       - Upgrade: cluster/upgrade.md
-      - Upgrade from an older release: cluster/upgrade-older.md
       - Add, remove and move nodes: cluster/change-a-cluster.md
       - Scale:
           - Scale a cluster: cluster/scaling.md
@@ -155,6 +155,7 @@ nav:
       - PostgreSQL: reference/postgresql.md
       - Backups and exports: reference/backups.md
       - Keys of the directory: reference/etcd-keys.md
+      - Upgrade from an older release: cluster/upgrade-older.md
       - Windows and macOS: reference/systems.md
       - Command line: reference/cli.md
       - Configuration: reference/configuration.md

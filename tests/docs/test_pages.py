@@ -29,8 +29,8 @@ with ^C below it, or until `kill %N; wait %N`. Comments say what happens between
     <!-- notes_proto is generated -->                   in a copy of docs/examples/notes
     <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
-`conftest.py` is the reader, and has stand-ins for a few programs, such as pip. The programs of docs/network run on the
-network wheel.
+`conftest.py` is the reader, and has stand-ins for a few programs, such as pip. The programs of docs/network and
+docs/raft run on the network wheel.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ def test_a_page_imports_its_own_file_although_another_test_has_used_the_name(rea
 
 
 def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
-    if page.parent == reader.root / "docs/network":
+    if page.parent in (reader.root / "docs/network", reader.root / "docs/raft"):
         reader.use_the_network_wheel()
     if page.parent == reader.root / "docs/examples/notes":
         pytest.importorskip("grpc_tools")  # all its blocks need generated code
@@ -185,7 +185,7 @@ def test_no_block_is_hidden_from_the_reader(page: Path) -> None:
 
 
 def test_the_examples_for_grpc_and_raft_fit_100_columns():
-    folders = [ROOT / "docs" / name for name in ("grpc", "network", "examples/notes")]
+    folders = [ROOT / "docs" / name for name in ("grpc", "raft", "network", "examples/notes")]
     examples = [file.read_text(encoding="utf-8") for file in folders[-1].glob("*.py")]
     for page in PAGES:
         if page.parent in folders:

@@ -1,4 +1,4 @@
-"""The member of "Raft in production" does what the page says when it is deployed."""
+"""The member of "Your first Raft cluster" does what the page says when it is deployed."""
 
 import asyncio
 import json
@@ -31,7 +31,7 @@ ADA = b"\x0a\x03Ada"
 @pytest.fixture
 def folder(tmp_path):
     pytest.importorskip("grpc_tools")
-    for page in ("grpc/first-service.md", "network/raft-in-production.md"):
+    for page in ("grpc/first-service.md", "raft/first-member.md"):
         for name, code in re.findall(r"(?ms)^```\w+ (\S+)\n(.*?)^```", (DOCS / page).read_text("utf-8")):
             (tmp_path / name).write_text(code, "utf-8")
     assert main(["generate", "-I", str(tmp_path), "-o", f"{tmp_path}/hello_proto", f"{tmp_path}/hello.proto"]) == 0

@@ -16,7 +16,7 @@ from tests.docs.test_pages import _BLOCK, _ONE_COROUTINE, PAGES, ROOT
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 #: The pages whose programs have all annotations.
-ANNOTATED = [page for page in PAGES if page.parent in (ROOT, ROOT / "docs/grpc", ROOT / "docs/network")]
+ANNOTATED = [page for page in PAGES if page.parent == ROOT or page.parent.name in ("grpc", "raft", "network")]
 MYPY = ["mypy", "--strict", "--config-file=mypy.ini"]
 
 

@@ -1,6 +1,6 @@
 """How long writes pause when a member of a replicated service stops, is killed or freezes, beside etcd.
 
-Each side is three processes with default settings. Ours are written as docs/network/raft-in-production.md teaches,
+Each side is three processes with default settings. Ours are written as docs/raft/first-member.md teaches,
 without TLS. Each repeat has a new cluster, which goes through all five days. `--seconds` has no effect.
 """
 
