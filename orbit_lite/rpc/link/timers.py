@@ -4,6 +4,7 @@ Nearly every call has a deadline and nearly none reaches it. So setting and canc
 attribute of the call instead of two operations on the loop's heap.
 
 Times are those of `time.monotonic`, like a Deadline's. A loop's clock may differ: uvloop's does on macOS after a sleep.
+After a blocked loop, an answer that arrived in time beats its deadline if it lies within 64 KB of unread data.
 
 The loop's own timers run in empty contexts. Otherwise a timer that is set inside a handler would keep that handler's
 context variables, including its call, until it fires, long after the call has ended.
