@@ -3,10 +3,11 @@
 A stream counts the data that has arrived and was not read. On a server it also counts an incomplete request, and a
 reply that its client has no room for. A client's own requests do not count: its program decides how many it makes.
 
-While the budget fills, peers are slowed down: connections offer smaller windows, and a server starts no handler for a
-client that is behind with its unary replies. A stream is ended (evicted) only when the budget is exceeded.
+From a quarter of the budget on, peers are slowed down: connections offer smaller windows. While large requests that are
+arriving take a quarter, each connection may send only one. A server starts no handler for a client that is behind with
+its unary replies, by default by 28 MiB at most. A stream is ended (evicted) only when the budget is exceeded.
 
-Large messages that keep moving are treated differently. A server queues calls with large replies. The bytes
+Large messages that keep moving are treated differently. A server queues calls behind replies of over 64 KiB. The bytes
 that this queue cannot limit are *excused*: they may exceed the budget until their connection stalls.
 """
 

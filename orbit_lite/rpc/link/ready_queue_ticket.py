@@ -5,6 +5,7 @@ calls keep their order. Critical calls do not make a connection join.
 
 While only one call waits, the server reads on. So it sees whether that caller has left, and it knows the call's whole
 wait. From the second call on, further requests stay with their sender.
+The client's time limits, such as `receive_timeout` and keepalive, restart when the connection leaves the queue.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Leave large requests with their callers while enough of them already wait for a thread.
 
+By default, a request of over 128 KiB is large. A quarter of `max_waiting` is enough.
+
 Only a method that has such requests is held back, since its new calls would probably wait for a thread anyway. Small
 requests do not count: they cannot be held back, so they could keep the large ones out for ever.
 """
