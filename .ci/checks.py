@@ -157,8 +157,9 @@ SCRIPTS = {
     ],
     "simulate": [
         *(BARE, "pytest -m seeds --all-seeds"),
-        *(f"orbit-lite sim {kind} --seeds 20000 {{}}" for kind in ("", "--actors", "--leases")),
-        *("orbit-lite sim --directory --seeds 2000 {}", "orbit-lite sim --fleet 1000"),
+        "orbit-lite sim --seeds 20000 {}",
+        *(f"python -m tests.simulators {kind} --seeds 20000 {{}}" for kind in ("actors", "leases")),
+        *("python -m tests.simulators directory --seeds 2000 {}", "python -m tests.simulators fleet --nodes 1000"),
     ],
     "mutation": [BARE, "python tests/testing/simulation/mutants/find.py {}"],
     "crash": [BARE, "pytest -m crash", "python scripts/crash.py --bank 100 {}"],

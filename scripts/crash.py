@@ -39,7 +39,6 @@ from random import Random
 from typing import Any
 
 from betterproto.lib.google.protobuf import BytesValue
-from crash_bank import crash_bank
 
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import Channel
@@ -346,6 +345,9 @@ async def run(options: argparse.Namespace, folder: Path) -> bool:
     if options.behind:
         is_well = await behind(folder / "behind", options, config) and is_well
     if options.bank:
+        sys.path.append(str(Path(__file__).parents[1]))  # the bank is that of tests/simulators
+        from crash_bank import crash_bank  # noqa: PLC0415
+
         with LocalPostgres() if options.postgres else nullcontext() as database:
             async with LocalEtcd(folder / "bank" / "etcd") if options.etcd else nullcontext() as etcd:
                 random = Random(options.seed)

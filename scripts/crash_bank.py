@@ -29,10 +29,10 @@ from typing import Any
 from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import ClusterError, Executed, InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
-from orbit_lite.node.testing.simulation.actors import bank
-from orbit_lite.node.testing.simulation.actors.bank import BOOK, Account, Book, Operation, draw_operation, length_in
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres
+from tests.simulators.actors import bank
+from tests.simulators.actors.bank import BOOK, Account, Book, Operation, draw_operation, length_in
 
 __all__ = ["Round", "crash_bank"]
 
@@ -272,6 +272,8 @@ async def crash_bank(
     """Run all cycles. Return whether everything was right. database, etcd: are used, and struck, too."""
     settings = SETTINGS if database is None else {**SETTINGS, "ORBIT_STATE": database.url}
     settings = settings if etcd is None else {**settings, "ORBIT_DIRECTORY": etcd.url}
+    paths = [str(Path(bank.__file__).parents[3]), *filter(None, [os.environ.get("PYTHONPATH")])]
+    settings = {**settings, "PYTHONPATH": os.pathsep.join(paths)}  # the nodes import the bank from tests/
     began, rounds, failed = time.monotonic(), list[Round](), Counter[str]()
     async with Cluster(3, bank.__name__, folder, log_level="info", settings=settings) as cluster:
         strikes = Strikes(cluster, folder, random, database, etcd)

@@ -172,8 +172,6 @@ SAVED_NAMES = {
     "testing.errors.ClusterFailed": "ClusterFailed",
     "testing.clock.Deadlock": "testing.clock.Deadlock",
     "testing.simulation.kernel.world.Violation": "Violation",
-    "node.testing.simulation.actors.programs.interpreter.Failure": "Failure",
-    "node.testing.simulation.actors.workflows.model.Refusal": "Refusal",
 }
 
 

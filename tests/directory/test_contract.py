@@ -17,12 +17,12 @@ from orbit_lite.directory.replicated.directory import ReplicatedDirectory
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import AddressableNotFound, NodeNotFound
 from orbit_lite.model import AddressableReference, Directory, NodeCapabilities, NodeId, NodeInfo, NodeStatus
-from orbit_lite.node.testing.simulation.directory.network import Network
-from orbit_lite.node.testing.simulation.directory.node import Node
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork
+from tests.simulators.directory.network import Network
+from tests.simulators.directory.node import Node
 
 pytestmark = pytest.mark.quick
 

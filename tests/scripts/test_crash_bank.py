@@ -9,9 +9,9 @@ import pytest
 from crash_bank import Round, crash_bank
 
 from orbit_lite import NodeConfig, OrbitNode
-from orbit_lite.node.testing.simulation.actors import bank
-from orbit_lite.node.testing.simulation.actors.bank import Book, Operation
 from orbit_lite.testing.postgres import LocalPostgres
+from tests.simulators.actors import bank
+from tests.simulators.actors.bank import Book, Operation
 
 CREDIT = Operation(1, "credit", ("ann",), 50, begin=0.0, end=1.0, seen={"ann": 1}, is_done=True)
 TRANSFER = Operation(2, "transfer", ("ann", "bob"), 20, begin=2.0, end=5.0, seen={"ann": 2, "bob": 1}, is_done=True)

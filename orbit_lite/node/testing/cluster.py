@@ -39,9 +39,9 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, J
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.client.blocking import BlockingClient, blocking_client
 from orbit_lite.node.jobs.local_nodes import local_nodes
-from orbit_lite.node.testing.simulation.actors.cluster import Cluster
-from orbit_lite.node.testing.simulation.actors.member import Member, call_actor, subscribe_at_any
-from orbit_lite.node.testing.simulation.actors.network import Network
+from orbit_lite.node.testing.simulation.cluster import Cluster
+from orbit_lite.node.testing.simulation.member import Member, call_actor, subscribe_at_any
+from orbit_lite.node.testing.simulation.network import Network
 from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop
 from orbit_lite.testing.simulation.kernel.network import between
 from orbit_lite.testing.simulation.kernel.process import Process, repeatable

@@ -147,7 +147,7 @@ def run_seeds(
     Args:
         jobs: the number of processes. Closing the generator ends them. With more than one process, the state machine
             and the workload must be importable, as for `multiprocessing`.
-        run: runs one seed with the `options`, such as `run_seed` or `run_bank`.
+        run: runs one seed with the `options`, such as `run_seed`.
     """
     run = partial(_run_briefly, run, **options)
     if jobs == 1:

@@ -1,6 +1,6 @@
 """The directory on etcd in virtual time.
 
-tests/node/testing/simulation/test_directory.py mixes these faults at random.
+tests/simulators/test_directory.py mixes these faults at random.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ import pytest
 from orbit_lite.directory import PlacementUnavailable
 from orbit_lite.directory.etcd.keys import COUNTER_BITS, OWNERS, member_key
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
-from orbit_lite.node.testing.simulation.directory.network import ETCD, Network
-from orbit_lite.node.testing.simulation.directory.node import Node
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.simulation.kernel.network import between
+from tests.simulators.directory.network import ETCD, Network
+from tests.simulators.directory.node import Node
 
 pytestmark = pytest.mark.quick
 

@@ -21,8 +21,8 @@ from orbit_lite.model.records import ANSWERS_KEPT
 from orbit_lite.model.retries import Caller, Retries
 from orbit_lite.node.testing.cluster import _PATIENCE, _Client
 from orbit_lite.node.testing.scenarios.trace import Trace, name_of, text_of
-from orbit_lite.node.testing.simulation.actors.member import Member
-from orbit_lite.node.testing.simulation.actors.network import Network
+from orbit_lite.node.testing.simulation.member import Member
+from orbit_lite.node.testing.simulation.network import Network
 
 _Result = TypeVar("_Result")
 

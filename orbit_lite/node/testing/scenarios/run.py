@@ -31,10 +31,10 @@ from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.testing.scenarios.client import PatientClient
 from orbit_lite.node.testing.scenarios.threads import SteppedThreads, sleep
 from orbit_lite.node.testing.scenarios.trace import Trace, name_of, time_of
-from orbit_lite.node.testing.simulation.actors.cluster import Cluster
-from orbit_lite.node.testing.simulation.actors.log import Proposal
-from orbit_lite.node.testing.simulation.actors.member import Member
-from orbit_lite.node.testing.simulation.actors.stored import Commits, changes_in
+from orbit_lite.node.testing.simulation.cluster import Cluster
+from orbit_lite.node.testing.simulation.log import Proposal
+from orbit_lite.node.testing.simulation.member import Member
+from orbit_lite.node.testing.simulation.stored import Commits, changes_in
 from orbit_lite.testing.clock import Deadlock
 from orbit_lite.testing.simulation.kernel.driver import duration
 from orbit_lite.testing.simulation.kernel.process import quiet, repeatable

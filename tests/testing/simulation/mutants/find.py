@@ -37,7 +37,7 @@ TESTS_FAILED = 1  # pytest's exit status
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """name: which rule is gone. source: where it is written. nodes: 0 for 3 and 5 in turns. actors: for --actors."""
+    """name: which rule is gone. source: where it is written. nodes: 0 for 3 and 5 in turns. actors: its simulator."""
 
     name: str
     source: str
@@ -51,10 +51,11 @@ class Mutant:
     test: str = ""
 
     @property
-    def options(self) -> tuple[str, ...]:
-        """The options of `orbit-lite sim` that choose its simulator."""
-        kinds = tuple(f"--{kind}" for kind in ("actors", "directory", "leases") if getattr(self, kind))
-        return (*kinds, "--nodes", str(self.nodes)) if self.nodes else kinds
+    def command(self) -> tuple[str, ...]:
+        """The module that runs its simulator, and the arguments that choose it."""
+        kinds = [kind for kind in ("actors", "directory", "leases") if getattr(self, kind)]
+        command = ("tests.simulators", *kinds) if kinds else ("orbit_lite", "sim")
+        return (*command, "--nodes", str(self.nodes)) if self.nodes else command
 
     def text(self, root: Path) -> str:
         """The file without the rule. Raises LookupError when the rule is not there once."""
@@ -81,7 +82,7 @@ def mutated(mutant: Mutant, unchanged: Path) -> Iterator[Path]:
 
 
 def run_module(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT / "gen")])}
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT / "gen"), str(ROOT)])}
     command = [sys.executable, "-m", *arguments]
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
@@ -93,10 +94,10 @@ def run_tests(folder: Path, *tests: str) -> subprocess.CompletedProcess[str]:
 
 
 @cache
-def simulate(folder: Path, options: tuple[str, ...], first: int, seeds: int) -> tuple[int, str] | None:
+def simulate(folder: Path, command: tuple[str, ...], first: int, seeds: int) -> tuple[int, str] | None:
     """Return the first seed that breaks a rule, and that rule."""
     batch = ("--jobs", "1", "--first-seed", str(first), "--seeds", str(seeds))
-    done = run_module(folder, "orbit_lite", "sim", "--json", "--brief", *batch, *options)
+    done = run_module(folder, *command, "--json", "--brief", *batch)
     if '"violation"' not in done.stdout:
         raise RuntimeError(f"the simulator has failed: {done.stdout}{done.stderr}")
     violation = json.loads(done.stdout)["violation"]
@@ -110,12 +111,12 @@ def find(mutant: Mutant, unchanged: Path, last_seed: int | None) -> tuple[bool, 
             if run_tests(copy, mutant.test).returncode != TESTS_FAILED:
                 return False, None, "its test does not fail"
             return True, None, "its test"
-        found = None if last_seed is None else simulate(copy, mutant.options, last_seed, 1)
-        found = found or simulate(copy, mutant.options, 0, MOST_SEEDS)
+        found = None if last_seed is None else simulate(copy, mutant.command, last_seed, 1)
+        found = found or simulate(copy, mutant.command, 0, MOST_SEEDS)
     if found is None:
         return False, None, "no seed finds it"
     seed, rule = found
-    if simulate(unchanged, mutant.options, seed, 1):
+    if simulate(unchanged, mutant.command, seed, 1):
         return False, seed, "the unchanged code fails this seed, too"
     return True, seed, rule
 
