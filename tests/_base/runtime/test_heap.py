@@ -1,0 +1,39 @@
+"""glibc keeps the freed memory of large messages, unless the user sets its threshold."""
+
+import os
+import platform
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.skipif(
+    platform.libc_ver()[0] != "glibc" or sys.implementation.name != "cpython", reason="only glibc has that threshold"
+)
+
+#: Prints the KB that stay resident after three copies of 4 MB were freed.
+PROGRAM = """
+import sys
+from orbit_lite._base.runtime.heap import keep_freed_memory
+
+def resident():
+    with open("/proc/self/status") as lines:
+        return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS"))
+
+before = resident()
+keep_freed_memory(int(sys.argv[1]))
+for _ in range(2):
+    copies = [b"x" * (4 << 20) for _ in range(3)]
+    del copies
+print(resident() - before)
+"""
+
+
+@pytest.mark.parametrize(
+    ("size", "variables", "is_kept"),
+    [(4 << 20, {}, True), (70_000, {}, False), (4 << 20, {"MALLOC_TRIM_THRESHOLD_": "131072"}, False)],
+    ids=["large messages", "smaller messages", "turned off"],
+)
+def test_freed_memory_is_kept_as_far_as_the_messages_need_it(size, variables, is_kept):
+    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(size)], env=os.environ | variables)
+    assert (int(kept) > 8000) is is_kept
