@@ -31,7 +31,7 @@ from orbit_lite.actors.workflows.actions import Action, RunRequest
 from orbit_lite.actors.workflows.keywords import how_to_pass
 from orbit_lite.actors.workflows.messages import caller_form, start_arguments
 from orbit_lite.actors.workflows.step_waits import lending
-from orbit_lite.actors.workflows.stops import stop_run
+from orbit_lite.actors.workflows.stops import stop_run, without_positions
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import (
     CommitRefused,
@@ -202,11 +202,15 @@ class Target:
             return cast(RunView, await own_runs.operations.serve_caller(operation, self.method.name, *args))
         name = f"{self.method.name}${operation}"
         send = partial(self.caller.invoke, self.reference, name, args, timeout=timeout or self.timeout)
-        if (action is Action.STATUS or action.is_stop) and current_scope.get() is None:
-            for _ in range(_MAX_REPEATS):
-                with suppress(CommitRefused):  # the activation has ended, and the next one can answer
+        if not (action is Action.STATUS or action.is_stop) or current_scope.get() is not None:
+            return cast(RunView, await send())
+        with suppress(CommitRefused):  # the activation has ended, and the next one can answer
+            return cast(RunView, await send())
+        with without_positions():
+            for _ in range(_MAX_REPEATS - 1):
+                with suppress(CommitRefused):
                     return cast(RunView, await send())
-        return cast(RunView, await send())
+            return cast(RunView, await send())
 
     async def call(self, args: Sequence[object], keywords: Mapping[str, object]) -> Any:
         """Start a run, and return its result."""

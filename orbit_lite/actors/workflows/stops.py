@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import builtins
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
-from orbit_lite.actors.call import current_call
+from orbit_lite.actors.call import ActorCall, current_call
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.actors.turns.writers import current_turn
 from orbit_lite.actors.workflows.actions import Action, RunRequest, operator_arguments
@@ -55,6 +56,23 @@ def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action
         return system.invoke(actor, WORKFLOW, operator_arguments(RunRequest(action, run_id, is_repeat=is_repeat)))
 
     return ask
+
+
+@contextmanager
+def without_positions() -> Iterator[None]:
+    """Give the calls in this block no ids by position; see `ActorCall.identify`.
+
+    That is for requests which the library repeats by itself. Their number differs when a method runs again, so they
+    would take the positions of its later calls.
+    """
+    call = current_call.get()
+    if call is not None and not call.is_over:
+        call = ActorCall(call.owner, call.reference, call.method)  # it has no id, and a drain still serves its calls
+    token = current_call.set(call)
+    try:
+        yield
+    finally:
+        current_call.reset(token)
 
 
 async def stop_run(ask: Ask, timeout: float | None) -> None:
@@ -112,7 +130,8 @@ async def _wait(ask: Ask, run_id: str, deadline: float) -> None:
         async with asyncio.timeout(seconds if seconds < math.inf else None):
             while True:
                 try:
-                    view = await ask(is_repeat=True)
+                    with without_positions():
+                        view = await ask(is_repeat=True)
                 except RunNotFound:  # it has ended and expired
                     return
                 except OrbitError as error:

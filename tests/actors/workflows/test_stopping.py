@@ -71,6 +71,44 @@ async def test_a_step_can_cancel_its_own_parent(node, place):
     assert (await run.status(), await node.actor(node.Job, "2").notes()) == ("cancelled", ["clean"])
 
 
+@pytest.mark.parametrize("place", ["function", "method"])
+@pytest.mark.parametrize("how", ["cancel", "terminate"])
+@pytest.mark.parametrize("has_crash", [False, True])
+@virtual_time
+async def test_the_polls_of_a_stop_do_not_count_among_the_calls_that_a_step_repeats(
+    node, monkeypatch, place, how, has_crash
+):
+    async def stop_all(me):
+        for id in "aabc":
+            await getattr(me.context.get_run(me.context.actor(type(me), "1").flow, id), how)()
+        await asyncio.sleep(20)
+
+    async def flow(me):
+        if place == "method":
+            await me.context.step("stop", me.call, "stop_all", timeout=500)
+        else:
+            await me.context.step("stop", stop_all, me, timeout=500)
+
+    async def idle(me):
+        await me.context.wait("never")
+
+    def reach_late(*args):
+        return asyncio.sleep(0, False) if next(is_late, False) else reach_all(*args)
+
+    reach_all = Spreading._reach_all
+    is_late = iter([True] * 2)
+    monkeypatch.setattr(Spreading, "_reach_all", reach_late)
+    node.script(stop_all)
+    runs = [await node.start(idle, id=id) for id in "abc"]
+    stopping = await node.launch(node.actor(node.Job, "2").flow, node.script(flow))
+    if has_crash:
+        while await runs[-1].status() != "cancelled":  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        await node.restart()
+    await stopping.result(1_000)
+    assert [await run.status() for run in runs] == ["cancelled"] * 3
+
+
 @pytest.fixture
 def never_spreads(monkeypatch):
     monkeypatch.setattr(Spreading, "_reach_all", lambda *_: asyncio.sleep(0, False))
