@@ -82,6 +82,38 @@ async def test_a_step_waits_for_the_deploy_of_its_callee(way):
         assert await node.actor(Member, "ann").points() == 1
 
 
+@actor("Till")
+class Till:
+    state: Points
+
+    async def book(self, points: int) -> int:
+        self.state.count += points
+        return self.state.count
+
+
+@actor("Checkout")
+class Checkout:
+    async def book_twice(self, second: int) -> list[int]:
+        till = self.context.actor(Till, "1")
+        first_total = await till.book(1)
+        await self.context.actor(Member, "ann").add()
+        return [first_total, await till.book(second)]
+
+    @workflow
+    async def pay(self, second: int) -> list[int]:
+        return await self.context.step("book", self.book_twice, second)
+
+
+@pytest.mark.parametrize("second", [1, 2])
+@virtual_time
+async def test_a_step_that_has_waited_for_a_deploy_makes_each_of_its_calls_once(second):
+    async with MemoryNode(actors=[Checkout, Till, OldMember]) as node:
+        run = await node.launch(node.actor(Checkout, "1").pay, second)
+        await asyncio.sleep(100)
+        await node.restart(actors=[Member])
+        assert await run.result(200) == [1, 1 + second]
+
+
 @pytest.mark.parametrize("way", ["typo", "too many"])
 @virtual_time
 async def test_a_call_that_fits_no_version_fails_its_step(way):
