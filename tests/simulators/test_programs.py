@@ -41,6 +41,11 @@ def test_a_scan_of_a_list_need_not_reach_old_items_that_a_rollback_restores_mean
 
 
 @pytest.mark.slow
+def test_a_stopped_call_may_count_again_after_an_operator_has_retried_it():
+    assert not run_programs(407).problem
+
+
+@pytest.mark.slow
 def test_one_seed_is_one_run():
     first, second, other = run_programs(3), run_programs(3, traced=True), run_programs(5)
     assert not first.problem

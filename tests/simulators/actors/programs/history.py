@@ -80,6 +80,8 @@ class Call:
         run: if the call is part of a transaction, the record of that execution of the transaction's function.
         veto: why the call must not take effect, or "" if it may.
         caller: the execution of the method that makes the call, if a transaction has called that method.
+        operator_retries: how often an operator has retried this scheduled call after a stop. It may count once more
+            for each.
     """
 
     number: int
@@ -89,6 +91,7 @@ class Call:
     turns: list[Turn] = field(default_factory=list)
     is_cancelled: bool = False
     caller: Turn | None = None
+    operator_retries: int = 0
 
 
 @dataclass(eq=False, slots=True)
@@ -297,7 +300,7 @@ class History:
     def turn(self, call: Call) -> Iterator[Turn]:
         """Wrap a block that runs an actor's method for `call`, and yield the new record of that execution."""
         turn = Turn(call, self._unit(f"method of {call.step.key}", call.run, call.veto))
-        turn.unit.claims[call] = turn
+        turn.unit.claims[call, call.operator_retries] = turn
         call.turns.append(turn)
         beside = self._running[call.step.key]
         turn.is_tainted = any(other.is_tainted for other in beside)
@@ -428,7 +431,7 @@ class History:
                 change.may.append(run.unit)
             if not turn.is_over:
                 earlier = turn.changes
-                run.unit.claims[turn.call] = turn
+                run.unit.claims[turn.call, turn.call.operator_retries] = turn
         self._note(run.unit, f"begins in {_name_of(transact.place)}")
         try:
             yield run

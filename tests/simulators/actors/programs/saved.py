@@ -5,17 +5,23 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from functools import partial
+from typing import cast
 
 from orbit_lite.actors.indexes.fields import Field
 from orbit_lite.actors.store.machine import RecordsMachine
+from orbit_lite.actors.values.arguments import parse_arguments
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.rows import ScanActors, ScanIndex
+from orbit_lite.model.stops import STOPPED
 from orbit_lite.testing.simulation.kernel.world import World
 from tests.simulators.actors.programs.contents import Changes
 from tests.simulators.actors.programs.history import History
 from tests.simulators.actors.programs.model import Model, model_of
 from tests.simulators.actors.programs.steps import KEYS, PERFORMER
 from tests.simulators.actors.stored import entries_in, values_in
+
+#: More scheduled calls than a seed has.
+_MOST_PARKED = 1_000
 
 
 class Saved:
@@ -39,10 +45,12 @@ class Saved:
         self._versions: dict[str, object] = {}
         self._notes: dict[str, list[int]] = {key: [] for key in KEYS}
         self.lacking: set[str] = set()
+        self._stopped: set[int] = set()  # the numbers of the calls that are parked with a stop
 
     def apply(self, index: int, data: bytes) -> None:
         """Apply a committed log entry, and check the saved actors and indexes."""
         self._records.apply(index, data)
+        self._note_operator_retries()
         before, states = self.moments[-1], dict(self.moments[-1])
         for key in KEYS:
             record = self._records.state.record(f"{PERFORMER}:s:{key}")
@@ -57,6 +65,13 @@ class Saved:
             self.moments.append(states)
             self._check_slugs(before, states)
         self._check_indexes(before, states)
+
+    def _note_operator_retries(self) -> None:
+        parked = self._records.state.parked(_MOST_PARKED)
+        stopped = {cast(int, parse_arguments(call.arguments)[0]) for _, call in parked if STOPPED in call.problem}
+        for number in self._stopped - stopped:
+            self._history.calls[number].operator_retries += 1
+        self._stopped = stopped
 
     def _check_actor(self, key: str, before: Changes | None, state: Changes | None) -> None:
         values = partial(values_in, self._records.state, AddressableReference.of(PERFORMER, key))
