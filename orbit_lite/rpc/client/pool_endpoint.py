@@ -112,8 +112,8 @@ class Observer(NamedTuple):
     The methods of `Member` with the same names describe them.
     """
 
-    call_ended: Callable[[Status | None, Stream | Exchange, OrbitError | None, float, bool], None]
-    note_unsent: Callable[[], None]
+    call_ended: Callable[[Status | None, Stream | Exchange, OrbitError | None, float, str], None]
+    note_ended: Callable[[str], None]
     connection_left: Callable[[], None]
 
 

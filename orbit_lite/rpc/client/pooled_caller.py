@@ -222,9 +222,9 @@ class PooledCaller(Caller):
             self._settle(status, slot, stream, error)
         for observer in endpoint.observers:
             if stream is not None:
-                observer.call_ended(status, stream, error, self._started, self._stats is not None)
+                observer.call_ended(status, stream, error, self._started, "" if self._stats is None else self._path)
             elif self._stats is not None:
-                observer.note_unsent()
+                observer.note_ended(self._path)
 
     def _settle(
         self, status: Status | None, slot: Slot | None, stream: Stream | Exchange | None, error: OrbitError | None

@@ -53,7 +53,7 @@ class Member(Backend):
         super().__init__(pooled, pooled.admission.config)
         self.pooled = pooled
         self.channel = PooledChannel(pooled)
-        self.observer = Observer(self.call_ended, self.note_unsent, self.connection_left)
+        self.observer = Observer(self.call_ended, self.note_ended, self.connection_left)
         #: Why it was last found down or unhealthy, and when; "" once it is ready.
         self.problem = ""
         self.failed_at = -inf
@@ -154,16 +154,18 @@ class Member(Backend):
     # ------------------------------------------------------------ calls
 
     def call_ended(
-        self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
+        self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, unary: str
     ) -> None:
         """Update the endpoint's latency, load and failure counts after a call to it has ended.
 
         Args:
             status: the call's gRPC status, or None if the caller abandoned the call before it had a status.
             started: when the call began, in monotonic seconds.
+            unary: the path of the call's method if that is unary, or else "".
         """
         now = monotonic()
-        if is_unary:
+        if unary:
+            self.note_ended(unary)
             self.note_latency(now - started, now, is_complete=status is OK)
         if self._reads_trailers and stream.receive_ended:
             data = read_outcome(stream.head if stream.is_head_only else stream.tail).metadata.get(LOAD_METADATA)

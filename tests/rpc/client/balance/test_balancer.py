@@ -42,7 +42,7 @@ class Service:
         self.balancer.update(self.backends)
 
     def shares(self, calls: int, now: float = 0.0) -> list[int]:
-        picked = Counter(self.balancer.pick(now) for _ in range(calls))
+        picked = Counter(self.balancer.pick(now, (), "/get") for _ in range(calls))
         return [picked[backend] for backend in self.backends]
 
     def sweep(self, failures: list[int], rules: Outliers, now: float = 0.0, calls: int = 100) -> list[int]:
@@ -99,7 +99,7 @@ def test_least_request_prefers_a_quick_endpoint_only_while_it_answers():
     quick.note_latency(0.02, 0.0, is_complete=True)
     slow.note_latency(1.5, 0.0, is_complete=True)
     for _ in range(3):
-        quick.note_asked(1.0)
+        quick.note_asked("/get", 1.0)
     service.links[0].open_calls = 3
     assert service.shares(10, now=2.4) == [10, 0]
     assert service.shares(10, now=2.6) == [0, 10]
@@ -113,7 +113,8 @@ def test_least_request_does_not_take_an_open_stream_for_silence():
     service = Service(2, "least_request")
     quick, slow = service.backends
     service.links[0].open_calls = 2
-    quick.note_asked(0.0)
+    quick.note_asked("/get", 0.0)
+    quick.note_ended("/get")
     quick.note_latency(0.001, 0.001, is_complete=True)
     slow.note_latency(0.1, 0.1, is_complete=True)
     assert service.shares(10, now=3.0) == [10, 0]

@@ -50,6 +50,7 @@ from tests import needs
 from tests.tracing import on_each_call
 
 PATH = "/test.Who/UNARY_UNARY"
+POLL = "/test.Who/Poll"
 NOBODY = "127.0.0.1:1"
 IDEMPOTENT = RetryConfig(idempotent_methods=frozenset({PATH}))
 RETRY = {
@@ -70,6 +71,7 @@ class Replica:
         self.error: OrbitError | None = None
         self.gate = asyncio.Event()
         self.gate.set()
+        self.event = asyncio.Event()  # ends a long poll
         self.health = HealthState()
         self.server = Server([self, GrpcHealthService(self.health)], **options)
 
@@ -80,8 +82,13 @@ class Replica:
             raise call.context.refuse(self.error) if self.error.executed is Executed.NO else self.error
         await call.send_message(self.name.encode())
 
+    async def poll(self, call: Any) -> None:
+        await self.event.wait()
+        await call.send_message(self.name.encode())
+
     def __mapping__(self) -> dict[str, Handler]:
-        return {f"/test.Who/{kind.name}": Handler(self.answer, kind, bytes, bytes) for kind in Cardinality}
+        handlers = {f"/test.Who/{kind.name}": Handler(self.answer, kind, bytes, bytes) for kind in Cardinality}
+        return handlers | {POLL: Handler(self.poll, Cardinality.UNARY_UNARY, bytes, bytes)}
 
 
 @pytest.fixture
@@ -333,6 +340,22 @@ async def test_a_server_that_falls_silent_does_not_get_all_calls_for_having_been
         assert await who(channel, timeout=20) == "b"
         silent.gate.set()
         await stuck
+
+
+async def test_a_long_poll_of_another_method_does_not_make_a_server_look_silent(start):
+    quick, slow = await start("a"), await start("b")
+    async with BalancedChannel([quick.url, slow.url]) as channel:
+        slow.gate.clear()
+        asyncio.get_running_loop().call_later(0.1, slow.gate.set)
+        while not (quick.calls and slow.calls):
+            await who(channel)
+        quick_one, slow_one = channel._group.members.values()
+        quick_one.latency = slow_one.latency / 1000  # however busy this machine is
+        poll = asyncio.create_task(channel.unary_unary(POLL, b"?", bytes))
+        await asyncio.sleep(slow_one.latency + 0.01)
+        assert await who(channel) == "a"
+        quick.event.set()
+        assert await poll == b"a"
 
 
 async def test_a_call_that_is_never_sent_does_not_make_a_server_look_silent(start):
