@@ -209,16 +209,20 @@ def restore_node(
 def print_next(beginning: Beginning, data_dir: Path, node_id: NodeId) -> None:
     """Print the command that starts the restored or recovered cluster, and any warnings."""
     configuration = beginning.configuration
+    others = [member for member in configuration.members if member.node_id != node_id]
     if not beginning.is_of_nodes:
-        store = store_of(data_dir)
-        print(f"\nA program with its own RaftConsensus goes on with store=SqliteLogStore.open({str(store)!r})")
-        print(f"and cluster_id={configuration.cluster_id!r}. Further members need join=True and `add_node`.")
-        if store == data_dir:
-            return
+        folder, cluster_id = str(store_of(data_dir)), configuration.cluster_id
+        print(f"\nNext: start this member's RaftApp with folder={folder!r} and cluster_id={cluster_id!r}.")
+        print(f"A RaftConsensus of your own takes that cluster_id, and store=SqliteLogStore.open({folder!r}).")
+        if others:
+            print(f"Restore the same file in the same way for {names(others)}, before they start.")
+        print("Further members need join=True and an empty folder. Add them by `orbit-lite raft add`, or `add_node`.")
+        warn(*beginning.warnings)
+        return
     name = Identity.of_node(configuration.cluster_id, node_id).name
     words = ["orbit-lite", "serve", "--node-id", name, "--data-dir", str(data_dir)]
     renamed = ["--cluster-id", configuration.cluster_id] if configuration.cluster_id != "default" else []
-    if others := [member for member in configuration.members if member.node_id != node_id]:
+    if others:
         print(f"\nNext: restore the same file in the same way for {names(others)}, then start them all with cluster id")
         print(f"{configuration.cluster_id} and their --seed-nodes.")
     else:

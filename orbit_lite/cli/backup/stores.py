@@ -142,10 +142,10 @@ def restore(*, file: Path, as_json: bool, **options: Any) -> None:
     This command also works for a cluster that several nodes found together. Either restore the same file on each
     founding node, or restore it on one node and let the other nodes join.
 
-    The store goes into the subfolder `raft` of --data-dir. A program with its own RaftConsensus must open that
+    The store goes into the subfolder `raft` of --data-dir. A RaftApp, or a RaftConsensus of your own, must open that
     subfolder.
 
-    Pass the same options that you will pass to `serve`. An existing store is never changed.
+    For a node of actors, pass the same options that you will pass to `serve`. An existing store is never changed.
     """
     restore_node(file, None, as_json=as_json, **options)
 

@@ -166,6 +166,16 @@ def test_founders_get_equal_stores_from_the_options_of_serve(orbit: Orbit, backu
     assert one.store_id != other_one.store_id
 
 
+@pytest.mark.parametrize("seeds", [(), ("--seed-nodes", "n5@http://b:1")])
+def test_a_raft_app_is_advised_no_option_of_serve(orbit, backup, tmp_path, seeds):
+    told = orbit("raft", "restore", backup, "--data-dir", tmp_path / "new", "-n", "n1", "--cluster-id", "new", *seeds)
+
+    assert f"RaftApp with folder={str(tmp_path / 'new' / 'raft')!r} and cluster_id='new'" in told.out
+    assert ("Restore the same file in the same way for (default:n5)" in told.out) == bool(seeds)
+    assert "--seed-nodes" not in told.out
+    assert "serve" not in told.out
+
+
 @pytest.mark.parametrize(
     ("changed", "message"),
     [
