@@ -1,7 +1,7 @@
 """Gets the result of an applied entry to the caller that proposed it, and keeps recent results for late callers.
 
 A follower recognises its own batch when it applies the entry. So it needs the leader's answer about the entry's index
-only to learn that the batch was lost.
+only to learn that the batch was lost. A member keeps the last 4,096 results.
 """
 
 from __future__ import annotations

@@ -68,6 +68,7 @@ nav:
   - Raft:
       - Your first Raft cluster: raft/first-member.md
       - Write a state machine: raft/state-machines.md
+      - Add, remove and replace members: raft/members.md
       - Back up and restore Raft: raft/backups.md
       - Assemble a member by hand: raft/by-hand.md
   - Orbit-RS:
@@ -91,6 +92,7 @@ nav:
       - Workflows: app/workflows.md
       - Queues and schedules: app/queues.md
       - Web applications: app/web-frameworks.md
+      - Your own gRPC service: app/grpc-service.md
       - Synchronous code: app/synchronous-code.md
       - Go and Java: app/go-and-java.md
       - Idempotency keys: app/idempotency-keys.md

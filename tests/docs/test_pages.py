@@ -26,6 +26,7 @@ with ^C below it, or until `kill %N; wait %N`. Comments say what happens between
     <!-- node-3 is back -->     it starts again, after a command has stopped it
     <!-- a lone node has lost its log -->               it is stopped, and shop.orbit has alice's account
     <!-- hello_proto is generated -->                   as on the page of the first service
+    <!-- the first Raft member is written -->           the files and certificates of raft/first-member.md
     <!-- notes_proto is generated -->                   in a copy of docs/examples/notes
     <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
@@ -101,9 +102,10 @@ _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL
 _OUTPUT = re.compile(r"\n\n```text output\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ONE_COROUTINE = "the programs below are one coroutine"
 _LOST_LOG = "a lone node has lost its log"
+_FIRST_MEMBER = "the first Raft member is written"
 _EVENT = re.compile(
     rf"^<!-- (a cluster runs|{_LOST_LOG}|PostgreSQL runs|etcd runs|\S+ is (?:lost|back|generated)"
-    rf"|{_ONE_COROUTINE}) -->$",
+    rf"|{_ONE_COROUTINE}|{_FIRST_MEMBER}) -->$",
     re.MULTILINE,
 )
 
@@ -137,7 +139,7 @@ def test_a_page_imports_its_own_file_although_another_test_has_used_the_name(rea
 def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     if page.parent in (reader.root / "docs/network", reader.root / "docs/raft"):
         reader.use_the_network_wheel()
-    if page.parent == reader.root / "docs/examples/notes":
+    if page.parent == reader.root / "docs/examples/notes" or page.name == "grpc-service.md":
         pytest.importorskip("grpc_tools")  # all its blocks need generated code
     text = page.read_text(encoding="utf-8")
     for part in sorted((*_BLOCK.finditer(text), *_EVENT.finditer(text)), key=re.Match.start):
@@ -224,6 +226,12 @@ def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
         blocks = _BLOCK.findall((reader.root / "docs/grpc/first-service.md").read_text(encoding="utf-8"))
         reader.save("hello.proto", next(code for _, name, code in blocks if name == "hello.proto"))
         reader.run(event, "orbit-lite generate --unset none -o hello_proto hello.proto", None)
+    elif event == _FIRST_MEMBER:
+        happen(reader, "hello_proto is generated", request)
+        for _, name, code in _BLOCK.findall((reader.root / "docs/raft/first-member.md").read_text(encoding="utf-8")):
+            if name:
+                reader.save(name, code)
+        reader.run(event, "sh certify.sh", None)
     elif event == "notes_proto is generated":
         pytest.importorskip("grpc_tools")
         reader.copy_the_notes_project()

@@ -4,19 +4,21 @@ import asyncio
 import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
 
-from orbit_lite import Channel, OrbitError, ServingStatus
+from orbit_lite import Channel, OrbitError, RaftApp, Server, ServingStatus
 from orbit_lite.cli.main import main
 from orbit_lite.rpc import BalancedChannel
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.services import HealthClient
+from orbit_lite.storage import read_backup
 from tests import needs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs.signals, needs.shell]
@@ -31,12 +33,23 @@ ADA = b"\x0a\x03Ada"
 @pytest.fixture
 def folder(tmp_path):
     pytest.importorskip("grpc_tools")
-    for page in ("grpc/first-service.md", "raft/first-member.md"):
+    for page in ("grpc/first-service.md", "raft/first-member.md", "raft/backups.md"):
         for name, code in re.findall(r"(?ms)^```\w+ (\S+)\n(.*?)^```", (DOCS / page).read_text("utf-8")):
             (tmp_path / name).write_text(code, "utf-8")
     assert main(["generate", "-I", str(tmp_path), "-o", f"{tmp_path}/hello_proto", f"{tmp_path}/hello.proto"]) == 0
     subprocess.run(["sh", "certify.sh"], cwd=tmp_path, check=True, capture_output=True)
     return tmp_path
+
+
+class Echo:
+    def apply(self, index, data):
+        return data
+
+    def snapshot(self):
+        return b""
+
+    def restore(self, data):
+        pass
 
 
 class Members:
@@ -156,6 +169,47 @@ async def test_an_operator_changes_the_cluster_and_a_client_cannot(members, fold
         assert await members.raft("remove", NAMES[2], file="web.pem") != 0
         assert await members.raft("transfer") == 0
         await asyncio.sleep(0.2)
+
+
+@pytest.mark.parametrize(
+    ("correct", "faulty", "failing"),
+    [
+        ('data.decode(errors="replace")', 'data.decode("ascii")', "test_no_request"),
+        (".dumps(self.counts).encode()", '.dumps(self.counts, ensure_ascii=False).encode("ascii")', "test_no_request"),
+        ("self.counts = json.loads(data)", "pass", "restart"),
+    ],
+)
+def test_the_pages_tests_find_a_fault_in_the_state_machine(folder, correct, faulty, failing):
+    visits = folder / "visits.py"
+    visits.write_text(visits.read_text("utf-8").replace(correct, faulty), "utf-8")
+
+    command = [sys.executable, "-m", "pytest", f"--basetemp={folder / 'tmp'}", "test_visits.py", "-k", failing]
+    outcome = subprocess.run(command, cwd=folder, stdout=subprocess.PIPE, text=True)
+
+    assert "1 failed" in outcome.stdout
+
+
+async def test_the_backup_of_a_running_member_has_each_acknowledged_write(folder, reserve_port):
+    back_up = runpy.run_path(str(folder / "backup.py"))["back_up"]
+    addresses = {name: f"127.0.0.1:{reserve_port()}" for name in NAMES}
+    nodes = []
+    async with AsyncExitStack() as stack:
+        for name, address in addresses.items():
+            member = RaftApp(
+                name,
+                addresses,
+                folder=folder / name,
+                machines={"echo": Echo()},
+                services=lambda consensus: nodes.append(consensus) or [],
+                credentials=None,
+            )
+            server = await stack.enter_async_context(Server(await stack.enter_async_context(member)))
+            await server.start(address)
+        await nodes[0].propose("echo", b"Ada")
+        written = nodes[0].applied_index
+        for node in nodes:
+            await back_up(node, str(folder / "visits.backup"))
+            assert read_backup(folder / "visits.backup").through >= written
 
 
 @pytest.mark.skipif(shutil.which("grpcurl") is None, reason="needs the program grpcurl")

@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 #: The pages whose programs have all annotations.
 ANNOTATED = [page for page in PAGES if page.parent == ROOT or page.parent.name in ("grpc", "raft", "network")]
+ANNOTATED.append(ROOT / "docs/app/grpc-service.md")
 MYPY = ["mypy", "--strict", "--config-file=mypy.ini"]
 
 

@@ -5,7 +5,8 @@ loses large packets. They would keep a leader in office that can commit nothing.
 
 A follower takes entries when it confirms some, when the search for its matching entry gets ahead, when it stores a
 chunk of a snapshot, and while the transport sees their bytes arrive. So a thin link is no stall. A proxy may hide
-that bytes arrive, so the wait also depends on the request's size; see `Patience`.
+that bytes arrive, so the wait also depends on the request's size; see `Patience`. Each MB adds about 11 s,
+and a follower that may be working unseen gets five election timeouts instead of one.
 """
 
 from __future__ import annotations

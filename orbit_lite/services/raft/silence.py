@@ -2,6 +2,7 @@
 
 A server acknowledges a long request while it arrives. So if a connection receives nothing, no request is moving on it.
 A proxy or grpclib's server hides those acknowledgements, so callers add time for a request's size; see `Patience`.
+A call that is never silent, such as a snapshot's chunk, still ends after 20 minutes.
 
 A leader sends entries and snapshots again after 3 s of silence, on a new connection. Over a transport that reports no
 moving bytes, it does so after `election_timeout_min` plus the time for the request's size.
