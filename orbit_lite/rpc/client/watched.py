@@ -18,6 +18,9 @@ from orbit_lite.rpc.wire.serialization import encoder
 
 R = TypeVar("R")
 
+#: How asyncio's errors begin if a thread has no event loop.
+_NO_LOOP = ("no running event loop", "There is no current event loop")
+
 #: The methods by which stubs pass their requests to a call without looking at them.
 _PLAIN_SENDERS = (ServiceStub._send_messages, betterproto.ServiceStub._send_messages)
 #: The attributes of a stub that `twin_of` sets by the constructor.
@@ -52,7 +55,13 @@ def call_plain(
     function: Callable[..., Any], shape: Cardinality, loop: asyncio.AbstractEventLoop, /, *args: Any, **options: Any
 ) -> Any:
     """Call a stub's plain method, and return its result. Raises TypeError if the channel's `loop` cannot run that."""
-    work = function(*args, **options)
+    try:
+        work = function(*args, **options)
+    except RuntimeError as error:
+        if not str(error).startswith(_NO_LOOP):
+            raise
+        name = getattr(function, "__qualname__", "a stub's plain method")
+        raise TypeError(f"{name} runs in the caller's thread, which has no event loop; write `async def`") from error
     expected, attribute = ("an async generator", "aclose") if shape.server_streaming else ("a coroutine", "__await__")
     if asyncio.isfuture(work) and work.get_loop() is not loop:
         work.cancel()  # or the caller's own loop would make the calls later

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 import typing
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from unittest.mock import create_autospec
 
 import pytest
@@ -173,6 +173,20 @@ async def test_a_plain_method_that_makes_tasks_on_the_callers_loop_fails_and_lea
             assert [task.cancelling() for task in tasks] == [1, 1]
 
     await asyncio.wait_for(in_a_thread(notes, program), 10)
+
+
+@pytest.mark.parametrize("make_task", [asyncio.gather, asyncio.create_task])
+async def test_a_plain_method_that_makes_tasks_without_a_loop_is_told_to_be_async(notes, make_task):
+    class Eager(notes.NotesStub):
+        def add(self, note, **options):
+            with closing(super().add(note)) as work:
+                return make_task(work)
+
+    def program(channel):
+        with pytest.raises(TypeError, match=r"Eager\.add runs in the caller's thread.*write `async def`"):
+            channel.stub(Eager).add(notes.Note())
+
+    await in_a_thread(notes, program)
 
 
 async def test_a_plain_method_that_collects_a_stream_is_told_to_be_async(notes):
