@@ -54,6 +54,8 @@ class ActorDefinition:
     """Calls that a method causes run while it waits for them."""
     deactivates: bool = False
     """The class has an `on_deactivate`."""
+    has_state_slot: bool = False
+    """The class has `state` among its `__slots__`."""
     movable: bool | None = None
     """As passed to `@actor`; see `is_movable`."""
     errors: Sequence[type[Exception]] = ()

@@ -96,7 +96,7 @@ async def assign_in_a_task(self) -> None:
 
 
 @pytest.mark.parametrize("method", [assign_later, assign_a_dict])
-@pytest.mark.parametrize("members", [{}, {"state": None}])
+@pytest.mark.parametrize("members", [{}, {"state": None}, {"__slots__": ("state", "context")}])
 @virtual_time
 async def test_a_call_that_assigns_it_fails_and_no_later_call_finds_it(method, members):
     async with MemoryNode(actors=[account(open=method, **members)]) as node:
@@ -112,8 +112,9 @@ async def assign_if(self, is_wanted: bool) -> None:
         assign(self)
 
 
-async def test_a_clients_call_on_the_fast_path_fails_too():
-    async with OrbitNode(port=0, actors=[account(open=assign_if)]) as node, OrbitClient(node.url) as client:
+@pytest.mark.parametrize("members", [{}, {"__slots__": ("state", "context")}])
+async def test_a_clients_call_on_the_fast_path_fails_too(members):
+    async with OrbitNode(port=0, actors=[account(open=assign_if, **members)]) as node, OrbitClient(node.url) as client:
         ann = client.actor("Account", "ann")
         await ann.invoke("open", False)  # only a method that has run before takes that path
         with pytest.raises(InvocationFailed, match=r"Account\.state needs an annotation"):

@@ -111,7 +111,7 @@ class AtOnce:
                 raise InternalError(f"{method.label} waits, although its code has no `await`")
             if cell.epoch and not cell.may_run():
                 raise lease_over(cell.shared.node_id, cell.reference, name, Executed.MAYBE)
-            if "state" in getattr(cell.instance, "__dict__", ()):
+            if "state" in getattr(cell.instance, "__dict__", ()) or cell.actor_type.has_state_slot:
                 cell.refuse_undeclared_state(name)
             value = method.write_result(results[0], render_json)
         except BaseException as error:
