@@ -105,6 +105,21 @@ async def test_a_signal_raises_if_the_last_wait_for_its_name_has_ended_without_o
     await node.call(note)
 
 
+@virtual_time
+async def test_the_advice_for_a_late_signal_accepts_each_delivery_of_a_webhook(node):
+    async def pay(me):
+        if "paid" not in me.state.notes:
+            me.state.notes.append("paid")
+            me.context.signal("paid")
+
+    await node.run(paid)
+    with pytest.raises(InvocationFailed, match="save the fact in the actor's state, and signal only if it is new"):
+        await node.job.tell("paid")
+    await node.call(pay)
+    await node.call(pay)
+    assert await node.job.notes() == ["paid"]
+
+
 @pytest.mark.parametrize("value", [None, False, "receipt"])
 @virtual_time
 async def test_a_signal_that_the_last_wait_has_got_may_come_again(node, value):
