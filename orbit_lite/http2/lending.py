@@ -31,7 +31,7 @@ class Reserve:
 
     Attributes:
         free: the bytes by which the flow-control windows may still be enlarged, in total.
-        lendable: the bytes that are left for loans. Without them, each connection gets only one loan at a time.
+        lendable: the bytes that are left for loans. Without them, a loan that needs a permit must be alone.
     """
 
     free: float = math.inf
@@ -88,7 +88,8 @@ class Lending:
                 continue
             before = self._messages.get(stream_id, 0)
             is_alone = len(self._messages) == bool(before)
-            if not is_alone and size > min(self._budget - self.lent - windows, self._reserve.lendable):
+            lendable = math.inf if permit is None else self._reserve.lendable
+            if not is_alone and size > min(self._budget - self.lent - windows, lendable):
                 return None
             del self._waiting[stream_id]
             self._messages[stream_id] = before + size

@@ -406,6 +406,21 @@ async def test_an_async_handlers_wait_for_a_thread_holds_back_no_request_that_ne
         await asyncio.gather(asking, waiting)
 
 
+async def test_the_large_requests_of_a_crowd_fit_while_one_of_each_client_does(blocker):
+    large = bytes(500_000)
+    async with (
+        serving(service(blocker.handle), max_threads=1, max_waiting=8_000_000) as (server, channel),
+        AsyncExitStack() as stack,
+    ):
+        crowd = [await stack.enter_async_context(Channel("127.0.0.1", server.port)) for _ in range(14)]
+        asking = await blocker.begin(channel)
+        calls = [asyncio.create_task(ask(one, large)) for one in crowd * 2]
+        await until(lambda: server._calls.threads.waiting >= 4 and server._gate.load.reserve.lendable == 2_000_000)
+        blocker.release.set()
+        await asking
+        assert await asyncio.gather(*calls) == [[large]] * 28
+
+
 async def test_an_upload_that_has_its_thread_passes_the_requests_that_wait_for_it():
     large, path = bytes(1_000_000), "/test.Service/Upload"
     counting = Handler(in_thread(lambda parts: b"%d" % len(list(parts))), Cardinality.STREAM_UNARY, bytes, bytes)

@@ -44,7 +44,8 @@ class BackPressure:
 
     def permits(self, path: str, connection: Connection) -> bool:
         """Return whether the rest of a large request may come now. If not, the connection gets its turn later."""
-        if self._room > 0 or not self._waiting[path]:
+        # The requests that are on their way will wait, too.
+        if not self._waiting[path] or (self._room > 0 and connection.backlog.load.reserve.lendable > 0):
             return True
         self._held_back[connection] = None
         return False
@@ -53,7 +54,7 @@ class BackPressure:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        while self._held_back and self._room > 0:
+        for _ in range(len(self._held_back) if self._room > 0 else 0):  # a connection may be held back again
             connection, _ = self._held_back.popitem(last=False)
             if connection.ended is None and connection.h2.lend():
                 connection.outbox.sent()

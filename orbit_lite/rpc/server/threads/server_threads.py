@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextvars import Context
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
@@ -79,9 +80,11 @@ class ServerThreads:
 
     # ---------------------------------------------------------------- one job of a running call
 
-    def permits(self, path: str, connection: Connection) -> bool:
-        """Return whether the rest of a large request may come now; see `BackPressure.permits`."""
-        return self._pressure.permits(path, connection)
+    def permit(self, path: str, connection: Connection) -> Callable[[], bool] | None:
+        """Return `BackPressure.permits` for a call, or None if its handler does not run in a thread."""
+        # The thread of an `async def` handler may call that same method, and holding it back would then hang.
+        is_in_thread = path in self._routes and has_in_thread(self._routes[path].func)
+        return partial(self._pressure.permits, path, connection) if is_in_thread else None
 
     def submit(self, job: Job, call: ServerCall[Any, Any]) -> None:
         """Run a job as soon as a thread is free, or shed it after `max_thread_wait` or for lack of memory."""
@@ -119,8 +122,7 @@ class ServerThreads:
 
         jobs.withdraw_waiting = withdraw
         counted = call.stream.hold(call._request_size)
-        # The thread of an `async def` handler may call that same method, and holding it back would then hang.
-        if is_large := call._has_large_request and has_in_thread(self._routes[call.method.path].func):
+        if is_large := call._has_large_request:
             self._pressure.add(call.method.path, counted)
         job.after_wait(free)
 
