@@ -1,4 +1,4 @@
-"""glibc keeps the freed memory of large messages, unless the user sets its threshold."""
+"""The memory of large messages is used again at less cost, unless the user tunes the allocator or the collector."""
 
 import os
 import platform
@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.skipif(
+on_glibc = pytest.mark.skipif(
     platform.libc_ver()[0] != "glibc" or sys.implementation.name != "cpython", reason="only glibc has that threshold"
 )
 
@@ -29,6 +29,7 @@ print(resident() - before)
 """
 
 
+@on_glibc
 @pytest.mark.parametrize(
     ("size", "variables", "is_kept"),
     [(4 << 20, {}, True), (70_000, {}, False), (4 << 20, {"MALLOC_TRIM_THRESHOLD_": "131072"}, False)],
@@ -37,3 +38,21 @@ print(resident() - before)
 def test_freed_memory_is_kept_as_far_as_the_messages_need_it(size, variables, is_kept):
     kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(size)], env=os.environ | variables)
     assert (int(kept) > 8000) is is_kept
+
+
+@pytest.mark.pypy
+@pytest.mark.skipif(sys.implementation.name != "pypy", reason="only PyPy has that collector")
+@pytest.mark.parametrize(("variables", "is_rarer"), [({}, True), ({"PYPY_GC_NURSERY": "4MB"}, False)])
+def test_pypy_collects_less_often_unless_its_user_has_tuned_it(variables, is_rarer):
+    program = """if True:
+        import gc
+        from orbit_lite._base.runtime.heap import keep_freed_memory
+
+        before = gc.get_stats()._s.total_rawmalloced_memory
+        for size in (1 << 20, 2 << 20):
+            keep_freed_memory(size)
+        print((gc.get_stats()._s.total_rawmalloced_memory - before) >> 20)
+    """
+    others = {name: value for name, value in os.environ.items() if not name.startswith("PYPY_GC")}
+    grown = int(subprocess.check_output([sys.executable, "-c", program], env=others | variables))
+    assert (40 < grown < 70) if is_rarer else grown < 10
