@@ -20,6 +20,7 @@ from benchmarks.network import (
     failed_calls,
     first_reply,
     ladder,
+    large,
     message_operations,
     messages,
     plain_http,
@@ -100,6 +101,7 @@ TABLES = {
         )
         for row in streams.ROWS
     ),
+    large.SCENARIO: tuple(Figure(row.text, large.SCENARIO, row.text, "cpu_us") for row in large.ROWS),
     pythons.SCENARIO: tuple(Figure(case, pythons.SCENARIO, case, "cpu_us") for case in pythons.CASES),
     "start": tuple(
         Figure(
@@ -249,6 +251,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
         cells = {
             expectations.SCENARIO: _expectation_rows(run.results, others),
             ladder.SCENARIO: _ladder_rows(run.results, others),
+            large.SCENARIO: _large_rows(run.results, others),
             pythons.SCENARIO: _python_rows(run.results, others),
             OPERATIONS: _operation_rows(run.results, others),
             COSTS: _cost_rows(run.results),
@@ -302,6 +305,20 @@ def _ladder_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]
         ratios = (results.ratio(ladder.SCENARIO, case, "cpu_us", name, OURS) for name in others)
         cells += ["" if ratio is None else _with_range(ratio) for ratio in ratios]
         yield [_judged(case, results, ladder.SCENARIO, case), _rounded(ours.median), *cells]
+
+
+def _large_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]:
+    """Yield grpcio's CPU divided by ours, with each allocator and on further interpreters, and then their means."""
+    columns = {heap: (heap, OURS) for heap in large.HEAPS}
+    columns |= {_interpreter(name): (large.USUAL, name) for name in others}
+    yield ["grpcio's CPU ÷ ours", *columns]
+    yield ["---", *["---:"] * len(columns)]
+    for row in large.ROWS:
+        leads = (large.lead(results, row, *column) for column in columns.values())
+        cells = ("" if lead is None else _with_range(lead) for lead in leads)
+        yield [_judged(row.text, results, large.SCENARIO, row.text), *cells]
+    means = (large.mean_lead(results, *column) for column in columns.values())
+    yield ["geometric mean", *("" if mean is None else _rounded(mean) for mean in means)]
 
 
 def _python_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]:
