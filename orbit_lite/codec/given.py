@@ -1,4 +1,4 @@
-"""Let repeated fields and maps accept more than lists and dicts, such as tuples, generators and numpy arrays.
+"""Let fields accept more than lists, dicts and bytes, such as tuples, generators, buffers and numpy arrays.
 
 This module never imports numpy. A program that passes a numpy value has imported numpy already.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 _TEXT = (str, bytes, bytearray, memoryview)
@@ -16,6 +17,17 @@ _KEPT = (list, *_TEXT)
 def is_numpy(value: object, class_name: str) -> bool:
     """Return whether the value is an instance of numpy's class of this name."""
     return isinstance(value, getattr(sys.modules.get("numpy"), class_name, ()))
+
+
+def bytes_to_send(value: Any) -> bytes:
+    """Return the content of a buffer, row by row. Raises TypeError, or ValueError for a buffer that is closed."""
+    if isinstance(value, (bytes, bytearray)):
+        return bytes(value)
+    if not is_numpy(value, "generic"):  # numpy's numbers and strings are buffers, too
+        with suppress(TypeError), memoryview(value) as view:
+            if "O" not in "".join(view.format.split(":")[::2]):  # addresses of objects; names stand between colons
+                return view.tobytes()
+    raise TypeError(f"expected bytes, found {type(value).__name__}")
 
 
 def list_to_keep(value: Any) -> Any:

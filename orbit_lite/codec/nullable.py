@@ -13,7 +13,17 @@ from typing import Any, cast
 from orbit_lite.codec.faults import check_own_values
 from orbit_lite.codec.given import entries_to_send, list_to_send
 from orbit_lite.codec.message import Message, are_nan
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, has_content, is_sent, plan_of, raw_state
+from orbit_lite.codec.plan import (
+    UNSET,
+    FieldPlan,
+    Label,
+    MessagePlan,
+    has_content,
+    is_sent,
+    plan_of,
+    raw_state,
+    without_buffers,
+)
 from orbit_lite.codec.scalars import SCALARS
 
 
@@ -56,6 +66,8 @@ class NullableMessage(Message):
     def __eq__(self, other: object) -> bool:
         if type(self) is not type(other):
             return NotImplemented
+        if self._orbit_bytes:
+            self, other = without_buffers(self), without_buffers(other)  # noqa: PLW0642
         state = self.__dict__
         other_state = other.__dict__
         for name in state | other_state:

@@ -5,12 +5,14 @@ betterproto's own versions read their bookkeeping through its `__getattribute__`
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import wraps
 from typing import Any, cast
 
 import betterproto
 
 from orbit_lite.codec.message import are_nan
-from orbit_lite.codec.plan import UNSET, raw_state
+from orbit_lite.codec.plan import UNSET, raw_state, without_buffers
 
 _SCALARS = frozenset({str, bytes, int, float, bool})
 
@@ -19,8 +21,8 @@ def are_equal(message: Any, other: Any) -> Any:
     """Compare two messages, as `__eq__`."""
     if type(message) is not type(other):
         return NotImplemented
-    state = raw_state(message)
-    other_state = raw_state(other)
+    state = raw_state(without_buffers(message))
+    other_state = raw_state(without_buffers(other))
     for name in type(message)._betterproto.meta_by_field_name:
         value = state.get(name, UNSET)
         other_value = other_state.get(name, UNSET)
@@ -33,6 +35,11 @@ def are_equal(message: Any, other: Any) -> Any:
         if not (value == other_value or are_nan(value, other_value)):
             return False
     return True
+
+
+def taking_buffers(method: Callable[..., Any]) -> Any:
+    """Wrap a method of betterproto that only reads a message, and expects `bytes` in each such field."""
+    return wraps(method)(lambda message, *values, **named: method(without_buffers(message), *values, **named))
 
 
 def assign(message: Any, name: str, value: object) -> None:

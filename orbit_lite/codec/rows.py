@@ -131,7 +131,9 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
         names |= {f"t{i}": varint(_tag(field)), f"h{i}": head_table(_tag(field)), f"w{i}": scalar.write}
         names[f"n{i}"], cases = field.name, []
         lines.append(f"v = m.attr{i}")
-        if field.kind in _PLAIN_VARINTS:
+        if field.kind == "bytes":  # another buffer may be false although it has content
+            lines.append("if type(v) is not bytes and v is not None: raise TypeError")
+        elif field.kind in _PLAIN_VARINTS:
             names[f"g{i}"] = [varint(_tag(field)) + byte for byte in INNER]
             start, bits = f"o.append(g{i}[v & 127]); o.append", 63 if "64" in field.kind else 31
             cases = [

@@ -67,6 +67,8 @@ def odd_values():
 
 
 def bytes_of_google(cls, name, value):
+    if name == "data" and isinstance(value, array.array | numpy.ndarray):  # it takes no buffers
+        value = value.tobytes()
     if isinstance(value, numpy.ndarray) and value.ndim == 0:  # it takes such a number for integers only
         value = value.item()
     if name == "wrapped" and value is not None:

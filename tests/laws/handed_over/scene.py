@@ -13,7 +13,7 @@ from grpclib.const import Handler
 
 import orbit_lite.grpcio as grpc
 from orbit_lite import rpc
-from orbit_lite.codec import ServiceStub
+from orbit_lite.codec import ServiceStub, encode
 from orbit_lite.rpc._stubs import BlockingServiceStub
 from tests.laws.neighbours.scene import KINDS, PATHS, RETRY, Echo
 
@@ -144,7 +144,7 @@ async def by_request(channel, kind, request, metadata, then):
 
 
 def grpcio_method(channel, kind):
-    return getattr(channel, kind)(PATHS[kind], bytes, BytesValue.FromString)
+    return getattr(channel, kind)(PATHS[kind], encode, BytesValue.FromString)
 
 
 async def in_a_thread(method_of, kind, request, metadata, then):

@@ -1,10 +1,11 @@
 """Law 19: the peer gets the value that was handed over.
 
-The program changes its message, its `bytearray` or its metadata as soon as it has control again.
+The program changes its message, its buffer or its metadata as soon as it has control again.
 """
 
 import asyncio
 import json
+import mmap
 from datetime import UTC, datetime
 
 import pytest
@@ -27,14 +28,27 @@ from tests.laws.neighbours.scene import HOST
 CHUNKS = [bytes([number]) * 100 for number in range(40)]
 
 
+@pytest.fixture(params=["bytearray", "mmap", "memoryview", "numpy"])
+def lend(request):
+    """Return a function from a size to writable memory, and to a value for a `bytes` field that shows this memory."""
+
+    def lend(size):
+        memory = mmap.mmap(-1, size) if request.param == "mmap" else bytearray(size)
+        if request.param == "numpy":
+            return memory, pytest.importorskip("numpy").frombuffer(memory, "u1")
+        return memory, memoryview(memory).toreadonly() if request.param == "memoryview" else memory
+
+    return lend
+
+
 @pytest.mark.parametrize(("client", "stub", "kind"), cells(["stream_unary", "stream_stream"]))
-async def test_a_generator_may_reuse_its_message_and_its_buffer(service, client, stub, kind):
+async def test_a_generator_may_reuse_its_message_and_its_buffer(service, lend, client, stub, kind):
     call = await connect(service, client, stub)
     service.refusals = int(client in RETRYING)
 
     def requests():
-        buffer = bytearray(100)
-        message = BytesValue(buffer)
+        buffer, value = lend(100)
+        message = BytesValue(value)
         for chunk in CHUNKS:
             buffer[:] = chunk
             yield message
@@ -52,7 +66,7 @@ async def test_a_generator_may_reuse_its_message_and_its_buffer(service, client,
 @pytest.mark.parametrize(
     ("client", "stub", "kind"), cells(["unary_unary", "unary_stream"], ["ours", "betterproto", "request", "grpcio"])
 )
-async def test_each_attempt_has_the_request_and_the_metadata_that_were_handed_over(service, client, stub, kind):
+async def test_each_attempt_has_the_request_and_the_metadata_that_were_handed_over(service, lend, client, stub, kind):
     waits_first = client in ("intercepted", "balanced", "hedged")
     if waits_first and (stub, kind) in [
         ("betterproto", "unary_unary"),
@@ -62,8 +76,9 @@ async def test_each_attempt_has_the_request_and_the_metadata_that_were_handed_ov
         pytest.skip("such a stub hands its request over only when interceptors and the balancer have begun the call")
     call = await connect(service, client, stub)
     service.refusals = int(client in RETRYING)
-    buffer = bytearray(b"first")
-    request = BytesValue(buffer)
+    buffer, value = lend(5)
+    buffer[:] = b"first"
+    request = BytesValue(value)
     key = bytearray(b"key")
     metadata = [("key-bin", bytes(key) if client in ("grpcio", "aio") else key)]  # grpcio takes only bytes
 
