@@ -23,6 +23,7 @@ the `__dict__`, `d[n0]`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from textwrap import indent
 from typing import Any
@@ -35,6 +36,8 @@ from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, converte
 from orbit_lite.codec.rows import ENABLED, LEAST_ROWS, may_have_rows
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import (
+    FIFTH,
+    FOURTH,
     GROUP_START,
     LEN,
     SECOND,
@@ -60,11 +63,25 @@ _TAG = "tag = buf[pos]\npos += 1"
 _LENGTH = """\
 n = buf[pos]
 pos += 1
-if n > 127: n, pos = read_length(buf, pos, n)
+if n > 127:
+  if (z := buf[pos]) < 128: n += second[z]; pos += 1
+  else: n, pos = read_length(buf, pos, n)
 stop = pos + n"""
 
 # Code that calls further functions must first check that the value ends within the message.
 _BOUNDED = f"{_LENGTH}\nif stop > end: raise overrun(stop, end)"
+
+# Numbers of up to 31 bits fit every kind, and need no call. They include the seconds since 1970, and nanoseconds.
+_VARINT = """\
+v = buf[pos]
+pos += 1
+if v < 128: pass
+elif (x := buf[pos]) < 128: v += second[x]; pos += 1
+elif (y := buf[pos + 1]) < 128: v += second[x] + third[y]; pos += 2
+elif (z := buf[pos + 2]) < 128: v += second[x] + third[y] + fourth[z]; pos += 3
+elif (n := buf[pos + 3]) < 8: v += second[x] + third[y] + fourth[z] + fifth[n]; pos += 4
+else:
+  v, pos = read_long_varint(buf, pos + 4, v + second[x] + third[y] + fourth[z], n)"""
 
 # A tag may be longer than necessary, so its start must be noted before it is read.
 _LONG_TAG = """\
@@ -97,6 +114,7 @@ _START = f"""\
 {_CHECK_DEPTH}
 if m is None:
   m = new(cls)
+  rest = None
 {{new}}
 else:
 {{merged}}
@@ -104,10 +122,13 @@ else:
 if pos >= end: return {{empty}}"""
 
 
-# CPython does not allocate integers up to 256. So a short message is read faster from a copy, where all positions are
-# that small. An error then has a wrong offset, so binary.py rereads broken bytes from a NotedBuffer, without a copy.
-_OWN_BUFFER = """\
-if end > 256 and end - pos <= 256 and type(buf) is bytes:
+#: CPython does not allocate integers up to this one.
+_SMALL = 1024 if sys.version_info >= (3, 15) else 256
+
+# A short message is read faster from a copy, where all positions are that small. An error then has a wrong offset, so
+# binary.py rereads broken bytes from a NotedBuffer, without a copy.
+_OWN_BUFFER = f"""\
+if end > {_SMALL} and end - pos <= {_SMALL} and type(buf) is bytes:
   buf = buf[pos:end]
   end -= pos
   pos = 0"""
@@ -183,7 +204,7 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     complete = "".join(f" and {_has(index, plan)}" for index in required)
     ending = f"if pos == end and rest is None{complete}: return m\nreturn finish(m, buf, pos, end, rest)"
     body = f"{_TAG}\nwhile True:\n" + _inside("\n".join(loop)) + f"\n{ending}"
-    return _function("m=None, rest=None", _start(plan), body, "state(m)"), names
+    return _function("m=None", _start(plan), body, "state(m)"), names
 
 
 def _tests(indexes: range, plan: MessagePlan, names: dict[str, object]) -> tuple[list[str], list[str]]:
@@ -441,9 +462,7 @@ def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], 
     if scalar.layout is not None:
         names[f"r{i}"] = scalar.layout.unpack_from
         return f"({into},) = r{i}(buf, pos)\npos += {scalar.layout.size}"
-    read = "v = buf[pos]\npos += 1\nif v < 128: pass\nelif (x := buf[pos]) < 128: v += second[x]; pos += 1"
-    read += "\nelif (y := buf[pos + 1]) < 128: v += second[x] + third[y]; pos += 2"
-    read += "\nelse:\n  v, pos = read_long_varint(buf, pos + 2, v + second[x] + third[y])"
+    read = _VARINT
     if kind in _FOLDED:
         largest, folded = _FOLDED[kind]
         read += f"\n  if v > {largest}: v = {folded}"
@@ -534,6 +553,8 @@ _COMMON: dict[str, object] = {
     "converted": converted,
     "dict_so_far": _dict_so_far,
     "errors": READ_ERRORS,
+    "fifth": FIFTH,
+    "fourth": FOURTH,
     "list_so_far": _list_so_far,
     "locate": locate,
     "new": object.__new__,

@@ -134,7 +134,7 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
         if field.kind == "bytes":  # another buffer may be false although it has content
             lines.append("if type(v) is not bytes and v is not None: raise TypeError")
         elif field.kind in _PLAIN_VARINTS:
-            names[f"g{i}"] = [varint(_tag(field)) + byte for byte in INNER]
+            names[f"g{i}"] = head_table(_tag(field), INNER)
             start, bits = f"o.append(g{i}[v & 127]); o.append", 63 if "64" in field.kind else 31
             cases = [
                 f"v > 16383 and v < 1 << 21: {start}(inner[v >> 7 & 127]); o.append(last[v >> 14]); s += {size + 3}",

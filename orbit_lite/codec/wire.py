@@ -19,7 +19,7 @@ MAX_FIELD_NUMBER = 2**29 - 1
 _MAX_LENGTH = 2**31 - 1
 
 _SHORT_SHIFTS = tuple(range(7, 35, 7))
-_HIGH_SHIFTS = tuple(range(0, 42, 7))
+_HIGH_SHIFTS = tuple(range(7, 42, 7))
 
 
 class Fault(Exception):
@@ -84,7 +84,7 @@ def overrun(pos: int, end: int) -> Fault:
 # The functions add the bytes without masking their continuation bits. Instead, each further byte adds the term
 # (byte - 1) << shift, which cancels the continuation bit of the byte before. These tables hold that term for each byte.
 
-SECOND, THIRD, _FOURTH, _FIFTH = (tuple(byte - 1 << shift for byte in range(256)) for shift in _SHORT_SHIFTS)
+SECOND, THIRD, FOURTH, FIFTH = (tuple(byte - 1 << shift for byte in range(256)) for shift in _SHORT_SHIFTS)
 
 
 def read_uint64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
@@ -95,25 +95,23 @@ def read_uint64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
     third = buffer[pos + 1]
     if third < 128:
         return value + SECOND[second] + THIRD[third], pos + 2
-    return read_long_varint(buffer, pos + 2, value + SECOND[second] + THIRD[third])
+    fourth = buffer[pos + 2]
+    value += SECOND[second] + THIRD[third] + FOURTH[fourth]
+    return (value, pos + 3) if fourth < 128 else read_long_varint(buffer, pos + 4, value, buffer[pos + 3])
 
 
-def read_long_varint(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read a 64-bit varint from its fourth byte on. Return the number and the position after it.
+def read_long_varint(buffer: bytes, pos: int, value: int, fifth: int) -> tuple[int, int]:
+    """Read the rest of a 64-bit varint of five bytes or more. Return the number and the position after it.
 
     Args:
-        pos: the position of the fourth byte.
-        value: the partial result that the caller has computed from the first three bytes.
+        pos: the position after the fifth byte.
+        value: the partial result that the caller has computed from the first four bytes.
     """
-    fourth = buffer[pos]
-    if fourth < 128:
-        return value + _FOURTH[fourth], pos + 1
-    fifth = buffer[pos + 1]
-    if fifth < 128:  # as the seconds since 1970 have
-        return value + _FOURTH[fourth] + _FIFTH[fifth], pos + 2
-    value += _FOURTH[fourth]
-    pos += 1
-    high = 0  # the bits above the 28th, summed apart because small numbers are faster to add
+    if fifth < 128:
+        return value + FIFTH[fifth], pos
+    high = fifth - 1  # the bits above the 28th, summed apart because small numbers are faster to add
+    if buffer[pos] < 128:  # as the milliseconds since 1970 have
+        return value + (high + SECOND[buffer[pos]] << 28), pos + 1
     for shift in _HIGH_SHIFTS:
         byte = buffer[pos]
         pos += 1
@@ -299,11 +297,11 @@ def tag_of(number: int, wire_type: int) -> int:
 
 
 @cache
-def head_table(tag: int) -> Sequence[bytes]:
-    """Return a lookup table whose entry `n` is the encoded `tag` followed by the byte `n`, for each `n` below 128.
+def head_table(tag: int, following: Sequence[bytes] = ONE_BYTE) -> Sequence[bytes]:
+    """Return a lookup table whose entry `n` is the encoded `tag` followed by `following[n]`, for each `n` below 128.
 
     With it, the encoder gets a field's tag together with a small value or a short length in one step. There is one
     table for each tag, which takes about 5 KB and is shared by all message classes.
     """
     encoded = varint(tag)
-    return tuple(encoded + byte for byte in ONE_BYTE)
+    return tuple(encoded + byte for byte in following)
