@@ -218,7 +218,6 @@ class ActorSystem(Dispatcher):
         super().__init__(
             self._population, transactions, deadlocks, queries, invoker, backoff=backoff, idempotent=idempotent
         )
-        self._scheduled_work.stops.may_save = lambda: engine.has_version_6()  # noqa: PLW0108  # a node replaces it
         self._subscribers = Subscribers(
             shared,
             self._locator,

@@ -54,10 +54,9 @@ def problem_with(report: NodeReport) -> str:
             f"{node} runs release {quote(report.version)}, and this version runs only beside {LAST_RELEASE} or later: "
             "stop all nodes, upgrade them all, and then start them on their data"
         )
-    oldest = next(iter(RELEASED))
-    if steps_version(report.node.capabilities.tags) < RELEASED[oldest]["steps"]:
+    if steps_version(report.node.capabilities.tags) < RELEASED[LAST_RELEASE]["steps"]:
         return (
-            f"{node} has a `compatible_with` before {oldest}, which this version cannot keep to: "
+            f"{node} has a `compatible_with` before {LAST_RELEASE}, which this version cannot keep to: "
             f"first restart the nodes of {LAST_RELEASE} without that setting"
         )
     return ""

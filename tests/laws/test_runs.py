@@ -222,24 +222,22 @@ async def test_a_signal_that_no_run_can_get_raises(make_node):
         await report.go("7")
 
 
-@pytest.mark.parametrize("release", [None, "0.14.0"])
-async def test_a_step_before_a_saved_step_pauses_a_run_unless_the_last_release_may_read_it(make_node, release):
+async def test_a_step_before_a_saved_step_pauses_a_run(make_node):
     effects = []
     old, new = (report_class(effects, empties_first=flag) for flag in (False, True))
 
     async def has_status(*statuses):
         return await run.status() in statuses
 
-    async with make_node(0, old, compatible_with=release) as node:
+    async with make_node(0, old) as node:
         run = await node.launch(node.actor(old, "may").issue, id="7")
         await until(lambda: has_status("waiting"))
     async with make_node(0, new) as node:
         run = node.get_run(node.actor(new, "may").issue, "7")
         await node.actor(new, "may").go()
         await until(lambda: has_status("paused", "completed"))
-        if release is None:
-            assert effects == ["fill"]
-            assert "`resume`" in (await run.status()).problem
-            await run.resume()
+        assert effects == ["fill"]
+        assert "`resume`" in (await run.status()).problem
+        await run.resume()
         await run.result()
     assert effects == ["fill", "empty"]

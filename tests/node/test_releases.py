@@ -28,15 +28,22 @@ async def until(condition):
 
 @pytest.fixture
 async def start(monkeypatch):
-    """Return a function that starts a node. With `release`, it has that number, and offers 0.14.0's formats."""
+    """Return a function that starts a node. With `release`, it has that number, and offers the formats `steps`."""
     releases, status = {}, Administration.status
 
     async def as_released(self):
         report = await status(self)
         return replace(report, version=releases.get(self._node) or report.version)
 
-    async def start(name, release=None, **settings):
-        node = OrbitNode(node_id=name, port=0, compatible_with=release and "0.14.0", **settings)
+    async def start(name, release=None, steps="5", **settings):
+        class Released(OrbitNode):
+            @property
+            def info(self):
+                info = super().info
+                tags = {**info.capabilities.tags, STEPS_TAG: steps}
+                return replace(info, capabilities=replace(info.capabilities, tags=tags))
+
+        node = (Released if release else OrbitNode)(node_id=name, port=0, **settings)
         releases[node] = release
         return await nodes.enter_async_context(node)
 
@@ -54,14 +61,14 @@ async def start(monkeypatch):
         ("0.14.0", "5", ADVICE),
         ("0.15.0", "4", "without that setting"),
         ("0.15.0", None, "without that setting"),
-        ("0.15.0", "5", ""),
+        ("0.15.0", "5", "without that setting"),
         ("0.15.0", "6", ""),
         ("0.15.0+ours", "6", ""),
-        ("0.16.0.dev0", "5", ""),
+        ("0.16.0.dev0", "6", ""),
         ("1.0.0", "7", ""),
     ],
 )
-def test_only_a_release_before_the_last_or_one_that_acts_as_a_much_older_one_is_a_problem(version, steps, advice):
+def test_only_a_release_before_the_last_or_one_that_acts_as_an_older_one_is_a_problem(version, steps, advice):
     capabilities = NodeCapabilities(tags={STEPS_TAG: steps} if steps else {})
     node = NodeInfo(NodeId("peer"), "http://peer:1", 1, capabilities, NodeStatus.ACTIVE)
     problem = problem_with(NodeReport(node=node, version=version))
@@ -95,10 +102,17 @@ async def test_an_old_node_that_starts_later_stops_nobody_and_is_reported_while_
 
 
 async def test_a_node_runs_beside_the_last_release(start, tmp_path):
-    old = await start("old", LAST_RELEASE, data_dir=tmp_path / "old", new_cluster=True, secure=False)
+    old = await start("old", LAST_RELEASE, "6", data_dir=tmp_path / "old", new_cluster=True, secure=False)
     new = await start("new", data_dir=tmp_path / "new", join=[old.url])
-    await until(lambda: new._releases._accepted)
-    assert (new.state, new._refusal) == (NodeState.ACTIVE, None)
+    await until(lambda: len(new._releases._directory.members()) == 2)
+    assert (new.state, new._refusal, new._releases._doubtful()) == (NodeState.ACTIVE, None, set())
+
+
+async def test_a_node_refuses_the_last_release_while_that_keeps_to_an_older_one(start):
+    old = await start("old", LAST_RELEASE)
+    new = await start("new", seed_nodes={old.node_id: old.url})
+    await until(lambda: new.state is NodeState.DRAINING)
+    assert any("without that setting" in problem for problem in new.readiness().problems)
 
 
 @pytest.mark.parametrize("there", ["nobody", "Orbit-RS", "the original of a backup", "another node"])

@@ -102,11 +102,6 @@ def test_any_text_is_an_endpoint_or_a_parse_error(text: str) -> None:
     assert Endpoint.parse(endpoint.url) == endpoint
 
 
-def test_a_pickle_of_release_0_7_is_a_native_endpoint():
-    stored = (
-        b"ccopy_reg\n_reconstructor\np0\n(corbit_lite.rpc.endpoint\nEndpoint\np1\nc__builtin__\nobject\np2\n"
-        b"Ntp3\nRp4\n(lp5\nVa\np6\naI1\naNaI00\naNab."
-    )
-    assert pickle.loads(stored) == Endpoint.parse("a:1")  # noqa: S301
+def test_an_endpoint_survives_a_pickle():
     web = Endpoint.parse("grpc-web+https://a/rpc")
     assert pickle.loads(pickle.dumps(web)) == web  # noqa: S301

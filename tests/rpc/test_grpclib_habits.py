@@ -255,8 +255,6 @@ def test_a_failed_dial_that_an_earlier_release_has_saved_keeps_its_class():
     module = "orbit_lite.rpc.client.channel"
     saved = f'["ConnectError",["no"],{{"message":"no","__classes__":[["{module}","_DialRefused"]]}}]'
     assert isinstance(read_exception(saved, [ConnectError]), ConnectionRefusedError)
-    for name in ("_DialFailed", "_DialRefused"):
-        assert issubclass(pickle.loads(f"c{module}\n{name}\n.".encode()), OSError)  # noqa: S301  # our own
 
 
 def test_a_failed_dial_has_the_path_that_the_last_release_pickles():

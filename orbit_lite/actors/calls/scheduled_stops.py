@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Coroutine
 from typing import Any, Final
 
 from orbit_lite.actors.calls.cell import Surroundings
@@ -24,14 +24,9 @@ _RESUMABLE_MS: Final = int(1000 * ANSWERS_KEPT / 2)
 
 
 class Stops:
-    """Orders the attempts at each scheduled call on this node, and the tasks that save their stops.
-
-    Attributes:
-        may_save: returns whether all members read stops.
-    """
+    """Orders the attempts at each scheduled call on this node, and the tasks that save their stops."""
 
     def __init__(self, shared: Surroundings) -> None:
-        self.may_save: Callable[[], bool] = lambda: True
         self._shared = shared
         #: For each scheduled call, the tasks that save its stops, and then its attempts, oldest first.
         self._tasks: dict[Delivery, list[asyncio.Task[Any]]] = {}
@@ -92,7 +87,7 @@ class StopWriter:
 
     def announce(self, attempt: str) -> asyncio.Task[None] | None:
         """Begin to save the provisional stop, and return the task that does so. Return None if it needs no saving."""
-        if self._is_announced or not self._stops.may_save():
+        if self._is_announced:
             return None
         if self._announcement is None or self._announcement.done():
             if self._provisional is NO_STOP:
@@ -143,8 +138,6 @@ class StopWriter:
                 else:
                     return
 
-        if not self._stops.may_save():
-            return False
         task = self._stops.begin_saving(self.delivery, write())
         await asyncio.wait([task], timeout=PAUSE)
         return task.done()

@@ -15,7 +15,7 @@ RESTORED: Final = f"{NOTE}restored"
 #: The same note, which is kept as long as a lasting result.
 RESTORED_LASTING: Final = f"{RESTORED} lately"
 #: A suffix for the result of a transaction whose id a user has chosen. Such a result is *lasting*: it is kept for a
-#: day; see `retention`. Releases up to 0.14.0 read it as space after JSON, but would forget the result early.
+#: day; see `retention`.
 LASTING: Final = "\r"
 #: Prefix of a transaction's id, under which its actors are kept as a JSON array. This is an answer of the actor NOTE.
 ACTORS_OF: Final = f"{NOTE}actors "

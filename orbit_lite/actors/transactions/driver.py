@@ -121,8 +121,6 @@ class Transactions:
         self.ids = call_ids()
         #: Set on nodes whose transactions may include databases and other clusters.
         self.commit_outside: CommitOutside | None = None
-        #: Whether all members keep lasting results, which release 0.14.0 does not.
-        self.has_lasting: Callable[[], bool] = lambda: True
         #: The locks on the actors of this node.
         self.locks = Locks(records, self.ask, spawn)
         self._runs: dict[TransactionContext, LocalRun] = {}
@@ -637,7 +635,7 @@ class LocalRun:
         if problem and (has_ids or self.save or self.outside or self._coordinator.has_changed):
             self._coordinator.spoil(problem)
         changes = self._coordinator.propose(result)
-        if has_ids and self._transactions.has_lasting():
+        if has_ids:
             nested = tuple(replace(inner, result=inner.result + LASTING) for inner in changes.nested)
             changes = replace(changes, result=result + LASTING if self._is_named else result, nested=nested)
         if self.outside:

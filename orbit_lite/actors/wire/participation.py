@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from binascii import crc32
-from collections.abc import Callable
 
 from orbit_lite.actors.model.limits import LONGEST_ID, extent_of
 from orbit_lite.actors.wire.calls import _field, read_call, with_attempt, with_forwards, write_call
@@ -21,7 +20,7 @@ from orbit_lite.actors.wire.records import (
 from orbit_lite.codec.wire import varint
 from orbit_lite.converters.derived import Converter, Field
 from orbit_lite.converters.forms import Form
-from orbit_lite.converters.presence import build, domain, fields, octets, optional, required, text
+from orbit_lite.converters.presence import domain, fields, octets, required, text
 from orbit_lite.errors import ParseError, SerializationError
 from orbit_lite.model import InvocationRequest, NodeId, Outcome
 from orbit_lite.model.actor_text import actor_to_text
@@ -36,6 +35,8 @@ MAX_ID = LONGEST_ID
 #: (home, flaw and the extent's problem), the change if there is one, and a checksum. The checksum is needed because the
 #: coordinator copies the change into the log unread, and no member could apply a damaged change.
 _HELD = struct.Struct("<5Q?")
+#: The value of the fields `fixed_client` and `fixed_since`.
+_FIXED = struct.Struct("<Q")
 _CHANGE = Form(
     lambda change: change_to_proto(change, actor_to_text(change.actor)),
     lambda proto: domain("actor", change_from_proto, proto),
@@ -66,8 +67,7 @@ class TransactedCallConverter:
         return lite.TransactedCall(
             transaction=TransactionContextConverter.to_proto(value.transaction),
             call=with_forwards(with_attempt(call, value.attempt) if value.attempt else call, forwards),
-            reads_rows=True,  # only release 0.14.0 reads it, and aborts a transaction with rows without it
-            reads_packed=True,
+            reads_packed=True,  # release 0.15.0 looks for it
         )
 
     @staticmethod
@@ -91,13 +91,11 @@ class ClientRequests:
 
     Args:
         client: the number by which the node knows this client, from its AttendResponse.
-        reads_fixed: whether the node knows the fixed-width fields `fixed_client` and `fixed_since`.
     """
 
-    def __init__(self, client: int, *, reads_fixed: bool) -> None:
-        self._long: Callable[[int], bytes] = struct.Struct("<Q").pack if reads_fixed else varint
-        in_call, in_commit, self._since = (b"\x51", b"\x21", b"\x59") if reads_fixed else (b"\x18", b"\x08", b"\x30")
-        self._in_call, self._in_commit = in_call + self._long(client), in_commit + self._long(client)
+    def __init__(self, client: int) -> None:
+        self._in_call = b"\x51" + _FIXED.pack(client)
+        self._in_commit = b"\x21" + _FIXED.pack(client)
 
     def call(self, call: bytes, number: int) -> bytes:
         """Return an encoded TransactedCall: an actor call within a transaction that has already begun.
@@ -117,7 +115,7 @@ class ClientRequests:
             id: the transaction's id.
             since: when the transaction's first attempt began, in milliseconds since 1970.
         """
-        beginning = _field(b"\x2a", id), self._in_call, self._since, self._long(since)
+        beginning = _field(b"\x2a", id), self._in_call, b"\x59", _FIXED.pack(since)
         return b"\x12%b%b\x20%b%b%b%b%b" % (varint(len(call)), call, varint(number), *beginning)
 
     def commit(self, number: int, result: str) -> bytes:
@@ -144,26 +142,16 @@ class TransactedResultConverter:
     """
 
     @staticmethod
-    def to_proto(value: str, *, is_packed: bool = False) -> lite.TransactedResult:
-        """Convert the JSON result of a call within a transaction to a TransactedResult.
-
-        Args:
-            is_packed: whether to use a compact binary form, instead of a sub-message, for the transaction's lock and
-                uncommitted change. Pass the request's field `reads_packed`, which says whether the caller can read that
-                form.
-        """
-        if is_packed and isinstance(value, Tentative):
+    def to_proto(value: str) -> lite.TransactedResult:
+        if isinstance(value, Tentative):
             return lite.TransactedResult(str.__str__(value), packed_held=_pack_held(value.held))
-        held = HeldConverter.to_proto(value.held) if isinstance(value, Tentative) else None
-        return build(lite.TransactedResult, value=str.__str__(value), held=held)
+        return lite.TransactedResult(value)
 
     @staticmethod
     def from_proto(proto: lite.TransactedResult) -> str:
         if proto.packed_held:
             return Tentative.of(proto.value, domain("packed_held", _unpack_held, proto.packed_held))
-        state = fields(proto)
-        held = optional(state, "held", HeldConverter.from_proto)
-        return text(state, "value") if held is None else Tentative.of(text(state, "value"), held)
+        return text(fields(proto), "value")
 
 
 def _pack_held(held: Held) -> bytes:

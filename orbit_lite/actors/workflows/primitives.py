@@ -6,7 +6,6 @@ These functions check their arguments, decide where a step runs, and create the 
 from __future__ import annotations
 
 import asyncio
-import enum
 import inspect
 import math
 import uuid
@@ -54,7 +53,6 @@ from orbit_lite.actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite.actors.workflows.targets import target_of
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import (
-    AddressableNotFound,
     ConfigurationError,
     InvocationFailed,
     SerializationError,
@@ -453,32 +451,6 @@ def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[
 # ---------------------------------------------------------------- a step that calls an actor
 
 
-class _Refusal(enum.Enum):
-    """The reason why an actor has refused a call that a step has sent with an idempotency key."""
-
-    #: The actor has not refused: its method has failed.
-    NONE = enum.auto()
-    #: The actor is not durable, so it cannot save a key.
-    NOT_DURABLE = enum.auto()
-    #: Its node has a release that does not know the operation "once".
-    EARLIER_RELEASE = enum.auto()
-
-
-def _refusal_in(error: InvocationFailed) -> _Refusal:
-    """Return why an actor has refused a step's call with an idempotency key, or NONE if the method itself has failed.
-
-    Earlier releases show a refusal only in the error's message: it begins with the name of the system method WORKFLOW,
-    and says "cannot do" if the release does not know the operation "once". Both texts are part of the wire format.
-    """
-    if not error.message.startswith(WORKFLOW):
-        return _Refusal.NONE
-    if error.code is Status.UNIMPLEMENTED:
-        return _Refusal.NOT_DURABLE
-    if "cannot do" in error.reason:
-        return _Refusal.EARLIER_RELEASE
-    return _Refusal.NONE
-
-
 @dataclass(slots=True)
 class _StepCaller:
     """Wraps the node or client through which a step calls an actor, and changes that call in two ways.
@@ -505,11 +477,7 @@ class _StepCaller:
         try:
             return await self.caller.invoke(reference, WORKFLOW, ["once", keyed_id, method, [*args]], timeout=timeout)
         except InvocationFailed as error:
-            refusal = _refusal_in(error)
-            if refusal is _Refusal.NOT_DURABLE:
+            # A refusal begins with the system method's name, and a failure of the method itself with that method's.
+            if error.code is Status.UNIMPLEMENTED and error.message.startswith(WORKFLOW):
                 raise refuse_key(reference, method) from error
-            if refusal is _Refusal.EARLIER_RELEASE:
-                raise AddressableNotFound(
-                    f"{reference} on a release that knows keys in steps: upgrade its node"
-                ) from error
             raise

@@ -157,7 +157,7 @@ def _methods(methods: Sequence[dict[str, Any]]) -> Table:
 
     table = _table("method, last minute", ">calls", ">failed", ">median ms", ">slowest 1 % ms", "fails with")
     for method in methods:
-        launches = method.get("launches")  # a node of 0.14.0 lacks the field
+        launches = method["launches"]
         table.add_row(
             Text.assemble(method["method"], (f" ({launches:,} launched)" if launches else "", "dim")),
             f"{method['calls']:,}",

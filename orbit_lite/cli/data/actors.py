@@ -106,8 +106,6 @@ async def _saved(
     while True:
         after = found[-1] if found else None
         page = await its.admin.find(actor_type, prefix, limit=_PAGE, after=after)
-        if after is not None and not {*page}.isdisjoint(found[-_PAGE:]):  # it has begun again
-            return found, "more may follow, but this node is of an older release: upgrade it, or add --prefix"
         found += page
         if limit is not None and len(found) > limit:
             return found[:limit], "more follow: raise --limit, or leave it out"

@@ -19,7 +19,7 @@ from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.paths import UserPath, text_in
 from orbit_lite.cli.problems import Problem
 from orbit_lite.cli.telling import confirm, counted, print_result
-from orbit_lite.errors import ClusterError, OrbitError, Status, quote
+from orbit_lite.errors import OrbitError, Status, quote
 
 if TYPE_CHECKING:
     from orbit_lite.model import AddressableReference
@@ -45,13 +45,9 @@ def workflows() -> None:
 
 
 def _ask_runs(node: Remote, question: Callable[[lite.RunsStub], Awaitable[_T]]) -> _T:
-    from orbit_lite.rpc import Unimplemented
     from orbit_proto.orbit import lite
 
-    try:
-        return ask(node, lambda its: question(lite.RunsStub(its.channel)))
-    except Unimplemented as error:
-        raise ClusterError("the node runs a release without this command: upgrade it, or ask another") from error
+    return ask(node, lambda its: question(lite.RunsStub(its.channel)))
 
 
 def _reference(actor: AddressableReference) -> shared.AddressableReferenceProto:

@@ -46,7 +46,6 @@ from orbit_lite.rpc import (
     Endpoint,
     Metadata,
     PooledChannel,
-    Unimplemented,
     current_deadline,
 )
 from orbit_lite.rpc.wire.metadata import NOTHING
@@ -274,11 +273,10 @@ class Nodes:
         Return whether `entrance` has answered.
         """
         try:
-            with suppress(Unimplemented):  # an early release
-                answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
-                home.membership_token = answer.tags.get(MEMBERSHIP_TAG, "")
+            answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
         except OrbitError:
             return False
+        home.membership_token = answer.tags.get(MEMBERSHIP_TAG, "")
         if self._entrance(home.endpoint) is None:
             self._with_tokens[home.peer.url] = home
             self.pool._renew_metadata()

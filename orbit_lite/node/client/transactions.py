@@ -21,7 +21,7 @@ from orbit_lite.actors.transactions.coordinator import CANCELLED, is_abandoned
 from orbit_lite.actors.values.arguments import render_arguments
 from orbit_lite.actors.wire.calls import write_call
 from orbit_lite.actors.wire.participation import ClientRequests, OutcomeConverter
-from orbit_lite.converters.presence import build, fields, flag, uint64
+from orbit_lite.converters.presence import build, fields, uint64
 from orbit_lite.errors import (
     ConnectError,
     Executed,
@@ -60,8 +60,7 @@ class CoordinatingNode:
         self.stub = stub
         self.ask = cast(PooledChannel, stub.channel).unary_unary
         self.client = uint64(state, "client")
-        self.may_roll_back_late = flag(state, "may_roll_back_late")
-        self.write = ClientRequests(self.client, reads_fixed=flag(state, "reads_fixed"))
+        self.write = ClientRequests(self.client)
         self.numbers = itertools.count(1)
         self._ahead = uint64(state, "now") / 1000 - monotonic()
         self._coordinators = coordinators
@@ -310,8 +309,6 @@ class ClientRun:
             raise TransactionAborted(CANCELLED, retryable=True)
         if (node := self._node) is None:
             return Outcome(is_committed=True, result=result)
-        if not node.may_roll_back_late:
-            self._node = None
         try:
             reply = await node.ask(_COMMIT, node.write.commit(self._number, result), lite.TransactionOutcome)
         except (NetworkError, TimeoutError, TransactionInDoubt) as error:

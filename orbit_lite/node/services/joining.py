@@ -197,8 +197,6 @@ class Joining:
                 if said.store == claim.store:
                     return None
                 self.consensus.peers.believe(said)
-                if said.position is None:
-                    return Verdict(waits="it runs release f0ac31c, which has no --join: upgrade its cluster first")
             return await ask_to_join(self.transport.pool, contact, claim)
         except OrbitError as error:
             if error.code is not Status.FAILED_PRECONDITION:

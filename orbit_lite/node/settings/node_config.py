@@ -159,7 +159,7 @@ class NodeConfig(Config):
     Raft log, or without Raft only in memory."""
 
     compatible_with: str | None = setting(None, choice(_RELEASES), key="cluster.compatible_with")
-    """An earlier release, from 0.6.0 on, that must still be able to read the cluster's data. A change that needs a
+    """The number of the last release, if that must still be able to read the cluster's data. A change that needs a
     newer format is refused. If it is not set, the cluster uses a new format as soon as every member can read it."""
 
     announce_interval: _Seconds = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")

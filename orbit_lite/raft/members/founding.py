@@ -3,9 +3,6 @@
 An empty store cannot tell a new cluster from a lost disk. So its node begins without a log, like one that joins, and
 cannot campaign. The first founder by name saves the other founders' stores, and then writes the first entry. The others
 follow when they find their own stores there, and take that founder's `max_sessions`.
-
-A founder of 0.14.0 or earlier writes the first entry at once. The others follow once it has seen their stores, or
-get that entry when it leads.
 """
 
 from __future__ import annotations

@@ -291,8 +291,7 @@ class RaftAdminClient:
             erased. Otherwise it says why deleted data may still be in the files.
         """
         answer = await self._stub.take_snapshot(lite.TakeSnapshotRequest(), timeout=timeout)
-        problem = "its release erases nothing" if answer.not_erased is None else quote(answer.not_erased, 1000)
-        return answer.index, answer.size, problem
+        return answer.index, answer.size, quote(answer.not_erased or "", 1000)
 
     async def snapshot(self, *, timeout: Duration | None = None) -> tuple[int, int]:
         """Have the node write a snapshot. Return its index, and its size in bytes."""

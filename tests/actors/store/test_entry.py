@@ -80,9 +80,9 @@ def test_changes_come_back_as_they_were(one, other, is_packed):
     assert commit.changes == [one, other]
 
 
-@given(st.builds(Held, st.just(NodeId("n")), NUMBER, st.none() | CHANGE, NUMBER, TEXT), st.booleans())
-def test_a_coordinator_gets_the_same_change_in_both_forms(held, is_packed):
-    sent = TransactedResultConverter.to_proto(Tentative.of("1", held), is_packed=is_packed)
+@given(st.builds(Held, st.just(NodeId("n")), NUMBER, st.none() | CHANGE, NUMBER, TEXT))
+def test_a_coordinator_gets_the_same_change(held):
+    sent = TransactedResultConverter.to_proto(Tentative.of("1", held))
     assert TransactedResultConverter.from_proto(lite.TransactedResult.FromString(bytes(sent))).held == held
 
 
@@ -160,15 +160,13 @@ def test_a_coordinator_checks_and_writes_a_change_without_reading_it(change):
         except SerializationError as error:
             return error.message
 
-    sent = TransactedResultConverter.to_proto(Tentative.of("1", Held(NodeId("n"), 1, change)), is_packed=True)
+    sent = TransactedResultConverter.to_proto(Tentative.of("1", Held(NodeId("n"), 1, change)))
     with patch("orbit_lite.actors.wire.records.unpack_change", side_effect=AssertionError):
         assert commit(TransactedResultConverter.from_proto(sent).held.change) == commit(change)
 
 
 def test_a_coordinator_refuses_a_damaged_change():
-    data = TransactedResultConverter.to_proto(
-        Tentative.of("1", Held(NodeId("n"), 1, PLAIN)), is_packed=True
-    ).packed_held
+    data = TransactedResultConverter.to_proto(Tentative.of("1", Held(NodeId("n"), 1, PLAIN))).packed_held
     for at in range(1, len(data)):
         for wrong in (data[:at], data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]):
             with pytest.raises(OrbitError, match="cannot be read"):

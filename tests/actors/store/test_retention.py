@@ -143,14 +143,13 @@ async def test_outcome_knows_a_commit_after_half_an_hour():
         assert await node.transact(credit, 500, id="order") == await credit(0) == 500
 
 
-@pytest.mark.parametrize("release", [None, "0.14.0"])
-async def test_ids_last_only_if_every_member_keeps_them(tmp_path, release):
+async def test_the_ids_of_outer_and_nested_transactions_last(tmp_path):
     async def nest():
         await node.transact(credit, 1, id="inner")
 
-    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Account], compatible_with=release) as node:
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Account]) as node:
         credit = node.actor(Account, "ann").credit
         await node.transact(credit, 1, id="outer")
         await node.transact(nest)
         for id in ("outer", "inner"):
-            assert (await node.actors.transactions.recall(id)).result.endswith(LASTING) is (release is None)
+            assert (await node.actors.transactions.recall(id)).result.endswith(LASTING)

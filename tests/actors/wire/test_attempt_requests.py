@@ -9,11 +9,11 @@ from orbit_proto.orbit import lite
 NUMBER = st.integers(0, 2**64 - 1)
 
 
-@given(st.binary(max_size=300), st.tuples(NUMBER, NUMBER, NUMBER), st.text(), st.sampled_from(["", "fixed_"]))
-def test_the_codec_reads_them(call, numbers, text, form):
+@given(st.binary(max_size=300), st.tuples(NUMBER, NUMBER, NUMBER), st.text())
+def test_the_codec_reads_them(call, numbers, text):
     client, number, since = numbers
-    write, attempt = ClientRequests(client, reads_fixed=bool(form)), {f"{form}client": client, "number": number}
+    write, attempt = ClientRequests(client), {"fixed_client": client, "number": number}
     first = lite.TransactedCall.FromString(write.first_call(call, number, text, since))
-    assert first == lite.TransactedCall(call=call, id=text, **attempt, **{f"{form}since": since})
+    assert first == lite.TransactedCall(call=call, id=text, **attempt, fixed_since=since)
     assert lite.TransactedCall.FromString(write.call(call, number)) == lite.TransactedCall(call=call, **attempt)
     assert lite.CommitRequest.FromString(write.commit(number, text)) == lite.CommitRequest(result=text, **attempt)

@@ -44,9 +44,7 @@ class Engine:
     ) -> None:
         self.telemetry = Telemetry(None)
         self.launchers = Launchers()
-        #: Whether all members read what version 6 of `STEPS_VERSION` saves, which release 0.14.0 does not.
-        self.has_version_6: Callable[[], bool] = lambda: True
-        #: The same for version 7, which release 0.15.0 does not read.
+        #: Whether all members read what version 7 of `STEPS_VERSION` saves, which release 0.15.0 does not.
         self.has_version_7: Callable[[], bool] = lambda: True
 
         self.system = system

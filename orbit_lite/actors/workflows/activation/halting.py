@@ -47,8 +47,7 @@ def write_halt(host: RunWriter, run: RunRow) -> None:
         run.ended = host.now()
         run.due = first_time(run.ended, keep_of(host.actor_type.methods.get(run.method)), None, "")
         if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
-            if host.engine.has_version_6():
-                keep_digests(run)
+            keep_digests(run)
             run.arguments = ""
         host.schedule_expiry(run.id, run.due)
     if run.status in FLAG_TIMES:

@@ -82,10 +82,9 @@ async def new_run(
     run.stamps = stamps
     run.defaults, run.default_stamps = defaults_of(binding)
     run.has_order = True
-    if host.engine.has_version_6():
-        run.keeps_order = True
-        run.records_launch = run_id is not None and parent is None
-        run.origin = origin if run.records_launch else ""
+    run.keeps_order = True
+    run.records_launch = run_id is not None and parent is None
+    run.origin = origin if run.records_launch else ""
     if parent is not None:
         run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]
 

@@ -143,9 +143,8 @@ class Ending:
                 await host.rows.cancel(run, host.now())
             values = parse_arguments(arguments)
             binding = binding_for(replay.method, values)
-            if host.engine.has_version_6():
-                keep_digests(run)
-                run.keeps_order = True
+            keep_digests(run)
+            run.keeps_order = True
             run.arguments = arguments
             run.first = ledger.next_number + 1  # the keys of steps must differ, also after a round without any
             run.began = host.now()

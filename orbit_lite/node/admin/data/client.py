@@ -11,7 +11,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import (
     aclosing,
-    asynccontextmanager,
     closing,
     suppress,
 )
@@ -20,14 +19,12 @@ from typing import IO, Any
 from orbit_lite.actors.layouts import LAYOUTS
 from orbit_lite.actors.model.limits import rows_in
 from orbit_lite.actors.wire.records import change_from_proto
-from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError, ParseError, TimeoutError
+from orbit_lite.errors import NetworkError, OrbitError, ParseError, TimeoutError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change
 from orbit_lite.node.admin.data.checking import Check
 from orbit_lite.node.admin.data.lines import read_line
 from orbit_lite.node.services.remote import Remote
-from orbit_lite.rpc import Channel
-from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_proto.orbit import lite
 
 #: Seconds for a whole export or import.
@@ -35,25 +32,11 @@ _LONGEST = 86_400.0
 _PIECE = 1 << 18
 
 
-@asynccontextmanager
-async def _connect(node: Remote) -> AsyncIterator[Channel]:
-    """Open a channel to a node for the duration of an `async with` block.
-
-    If a gRPC call in the block fails with Unimplemented, the node runs an older release. That error is converted to a
-    ConfigurationError that advises an upgrade.
-    """
-    try:
-        async with node.connect() as channel:
-            yield channel
-    except Unimplemented as error:
-        raise ConfigurationError("the node runs an older release, which lacks this command: upgrade it") from error
-
-
 async def download(
     node: Remote, types: Sequence[str], actors: list[str], take: Callable[[lite.ExportChunk], None]
 ) -> None:
     """Export actors from a node, and call `take` with each chunk. Without `types` and `actors`, export all actors."""
-    async with _connect(node) as channel:
+    async with node.connect() as channel:
         chunks: Any = lite.DataStub(channel).export(lite.ExportRequest(list(types), actors), timeout=_LONGEST)
         async with aclosing(chunks):
             async for chunk in chunks:
@@ -98,7 +81,7 @@ async def upload(
             yield lite.ImportRequest(is_last=True)
 
     with closing(_Reader(file)) as reader:
-        async with _connect(node) as channel:
+        async with node.connect() as channel:
             answers: Any = lite.DataStub(channel).import_(requests(reader), timeout=_LONGEST)
             try:
                 async with aclosing(answers):
@@ -161,7 +144,7 @@ class _Reader:
 async def audit_records(node: Remote, limit: int) -> tuple[list[lite.AuditRecord], bool]:
     """Return the newest audit records, and whether there are older ones."""
     records, has_more = list[lite.AuditRecord](), True
-    async with _connect(node) as channel:
+    async with node.connect() as channel:
         while has_more and len(records) < limit:
             request = lite.ListAuditRequest(limit - len(records), records[-1].id if records else "")
             page = await lite.DataStub(channel).list_audit(request)
@@ -171,7 +154,7 @@ async def audit_records(node: Remote, limit: int) -> tuple[list[lite.AuditRecord
 
 async def set_state(node: Remote, request: lite.SetStateRequest) -> lite.SetStateResponse:
     """Change the state of one actor."""
-    async with _connect(node) as channel:
+    async with node.connect() as channel:
         return await lite.RepairStub(channel).set_state(request)
 
 
@@ -181,7 +164,7 @@ async def repair(
     tell: Callable[[lite.RepairProgress], None],
 ) -> None:
     """Ask a node to delete actors or to rename a type, and call `tell` with each progress report."""
-    async with _connect(node) as channel:
+    async with node.connect() as channel:
         stub = lite.RepairStub(channel)
         call: Any = stub.delete_actors if isinstance(request, lite.DeleteActorsRequest) else stub.rename_type
         async for progress in call(request, timeout=_LONGEST):
@@ -229,7 +212,7 @@ async def _saved(
     Each item has one actor's data, or a part of a large actor's data.
     """
     read, request = 0, lite.ScanSavedRequest(list(types), answers)
-    async with _connect(node) as channel:
+    async with node.connect() as channel:
         async for page in lite.RepairStub(channel).scan_saved(request, timeout=_LONGEST):
             for part in map(change_from_proto, page.parts):
                 read += part.state is not None

@@ -223,7 +223,7 @@ class Watchdog:
         stall = report.stall
         while not stall.has_ended:
             stall = replace(report.stall, has_ended=report.is_over.is_set())
-            with suppress(OrbitError, TimeoutError):  # it is down, or of an earlier release
+            with suppress(OrbitError, TimeoutError):  # it is down
                 async with asyncio.timeout(_PATIENCE):
                     await send(pool.channel(url, retry=False), stall, () if stall.has_ended else report.actors)
             await asyncio.sleep(0 if stall.has_ended else _REPEAT)

@@ -250,8 +250,8 @@ def _types(members: Sequence[WatchedMember]) -> list[Json]:
 def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
     """Return each method's calls, errors and latencies in the last minute: failing methods first, then the slowest.
 
-    The calls of a workflow are its runs that have ended. Its row also has the number of launches, which is all that a
-    node of release 0.14.0 tells about runs. Such a node also reports other system methods, which get no row.
+    The calls of a workflow are its runs that have ended. Its row also has the number of launches. Other system
+    methods get no row.
     """
     parts: dict[str, list[ActiveMethod]] = {}
     launches = Counter[str]()

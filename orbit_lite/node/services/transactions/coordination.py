@@ -210,6 +210,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         name = secrets.randbits(63)
         client = self._clients[name] = _Client(name)
         try:
+            # Clients of release 0.15.0 look for both flags.
             yield lite.AttendResponse(name, time.time_ns() // 1_000_000, may_roll_back_late=True, reads_fixed=True)
             while not (await asyncio.wait([client.may_leave], timeout=_LOOK))[0]:
                 for number in client.silent():
