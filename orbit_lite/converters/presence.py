@@ -177,11 +177,6 @@ def uint64(state: Fields, name: str) -> int:
     return value if type(value) is int and 0 <= value < 1 << 64 else number(state, name, 0, (1 << 64) - 1)
 
 
-def optional_uint32(state: Fields, name: str) -> int | None:
-    """Return a uint32 field with explicit presence, or None."""
-    return None if state[name] is None else uint32(state, name)
-
-
 def double(state: Fields, name: str) -> float:
     """Return a double field."""
     value = state[name]

@@ -2,20 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
-
 from orbit_lite.codec.generated import ServiceBase
-
-
-class ReplyStream(Protocol):
-    """The interface through which a server sends the replies of a gRPC call.
-
-    The server streams of grpclib and of `orbit_lite.rpc` both implement it.
-    """
-
-    async def send_message(self, message: Any, /) -> None:
-        """Send one reply. If the client's flow-control window is full, wait until it has room."""
-        ...
 
 
 class ClosingService(ServiceBase):

@@ -7,7 +7,6 @@
 - `orbit_lite.testing.plugin`: `MemoryNode` and `MemoryCluster` as pytest fixtures.
 - `orbit_lite.testing.strategies`: Hypothesis strategies for domain values and messages
   (`pip install "orbit-lite[testing]"`).
-- `orbit_lite.testing.log_store_contract`: the LogStore contract tests, to run against your own store.
 - `orbit_lite.testing.simulation`: whole clusters in virtual time, and a linearizability checker.
 - `orbit_lite.testing.etcd`: a real etcd on this machine.
 """

@@ -167,8 +167,6 @@ def test_an_unset_field_without_presence_reads_as_its_zero(
 def test_optional_scalars_tell_unset_from_zero() -> None:
     assert presence.optional_text({"field": None}, "field") is None
     assert presence.optional_text({"field": ""}, "field") == ""
-    assert presence.optional_uint32({"field": None}, "field") is None
-    assert presence.optional_uint32({"field": 0}, "field") == 0
 
 
 def test_an_error_deep_inside_names_the_whole_path() -> None:

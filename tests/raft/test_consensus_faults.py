@@ -33,8 +33,8 @@ from orbit_lite.raft.core.messages import Outgoing, Response
 from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import VirtualTimeLoop, run
-from orbit_lite.testing.log_store_contract import snapshot_of as written
 from orbit_lite.testing.network import MemoryNetwork
+from tests.storage.contract import snapshot_of as written
 
 NAMES = tuple(NodeId(name) for name in "abc")
 CONFIG = RaftConfig(snapshot_entries=20, snapshot_trailing_entries=2, snapshot_chunk_bytes=64)

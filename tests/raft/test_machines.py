@@ -14,7 +14,7 @@ from orbit_lite.model import HeartBeat, LiteCommand, LiteKind, LogEntry, NodeId,
 from orbit_lite.raft import Configuration, Member, SessionForgotten
 from orbit_lite.raft.core.configurations import configuration_command
 from orbit_lite.raft.machines import Machines
-from orbit_lite.testing.log_store_contract import snapshot_of
+from tests.storage.contract import snapshot_of
 
 CONFIGURATION = Configuration("test", (Member(NodeId("a")),))
 

@@ -13,9 +13,9 @@ from orbit_lite.raft.core.configurations import bootstrap_state, encode_configur
 from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
-from orbit_lite.testing.log_store_contract import put_snapshot, snapshot_of
 from orbit_lite.testing.network import MemoryNetwork
 from tests.laws.members.cluster import known_stores
+from tests.storage.contract import put_snapshot, snapshot_of
 
 ME, LEADER, LATER = NodeId("me"), NodeId("leader"), NodeId("later")
 FOUNDERS = Configuration("default", (Member(ME), Member(LEADER)))

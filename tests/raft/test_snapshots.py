@@ -16,8 +16,8 @@ from orbit_lite.raft import ClusterMismatch, InstallSnapshotRequest, ProposalLos
 from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from orbit_lite.testing.clock import virtual_time
-from orbit_lite.testing.log_store_contract import snapshot_of
 from orbit_lite.testing.network import MemoryNetwork
+from tests.storage.contract import snapshot_of
 
 ME, LEADER = NodeId("me"), NodeId("leader")
 

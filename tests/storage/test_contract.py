@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite.errors import InternalError
 from orbit_lite.raft import StoreFailed
-from orbit_lite.testing.log_store_contract import CONTRACT, Shelf, entries_of, meta_of, put_snapshot
+from tests.storage.contract import CONTRACT, Shelf, entries_of, meta_of, put_snapshot
 
 pytestmark = pytest.mark.quick
 

@@ -136,7 +136,8 @@ from orbit_lite.model import LiteCommand, LiteKind, LogEntry
 from orbit_lite.raft import HardState
 from orbit_lite.storage.raft_log import create_store
 from orbit_lite.storage import SqliteLogStore
-from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
+sys.path.append(sys.argv[2])
+from tests.storage.contract import meta_of, put_snapshot
 store = SqliteLogStore.open(sys.argv[1])
 number, snapshot = store.load().hard_state.term, bytes(1_500_000)
 while True:
@@ -163,7 +164,9 @@ def test_nothing_acknowledged_is_lost_when_the_process_is_killed(tmp_path: Path)
     acknowledged = {"write": 0, "snapshot": 0}
     for _ in range(6):
         with subprocess.Popen(
-            [sys.executable, "-c", WRITER, str(tmp_path / "store")], stdout=subprocess.PIPE, text=True
+            [sys.executable, "-c", WRITER, str(tmp_path / "store"), str(Path(__file__).parents[2])],
+            stdout=subprocess.PIPE,
+            text=True,
         ) as writer:
             assert writer.stdout is not None
             said = [writer.stdout.readline() for _ in range(draw.randrange(1, 25))]

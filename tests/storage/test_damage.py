@@ -14,7 +14,7 @@ from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft import HardState, SnapshotChunk, StoreCorrupt, Stored, StoreFailed
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage.database import Database, lock_folder
-from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
+from tests.storage.contract import meta_of, put_snapshot
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -16,7 +16,7 @@ from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft import HardState, LogStore, SnapshotChunk
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from orbit_lite.storage.inspection import reading
-from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
+from tests.storage.contract import meta_of, put_snapshot
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -26,8 +26,8 @@ from orbit_lite.raft import (
 from orbit_lite.raft.trust import check_store, store_name
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage.raft_log import create_store
-from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
 from tests import needs
+from tests.storage.contract import meta_of, put_snapshot
 
 
 def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:

@@ -14,7 +14,7 @@ from orbit_lite.raft.core.configurations import bootstrap_state, configuration_c
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.storage import SqliteLogStore, describe, recover_unsafe
 from orbit_lite.storage.raft_log import create_store
-from orbit_lite.testing.log_store_contract import entries_of, meta_of, put_snapshot
+from tests.storage.contract import entries_of, meta_of, put_snapshot
 
 pytestmark = pytest.mark.quick
 

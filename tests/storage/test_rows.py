@@ -7,7 +7,7 @@ import json
 from orbit_lite.model import NodeId
 from orbit_lite.raft import HardState
 from orbit_lite.storage.rows import Held, State, StateText, load_state
-from orbit_lite.testing.log_store_contract import meta_of
+from tests.storage.contract import meta_of
 
 KEYS = (
     "number store_id term vote commit base base_checksum last last_checksum snapshot incoming next_number lives peers"

@@ -10,7 +10,7 @@ import pytest
 from orbit_lite.raft import HardState, StoreCorrupt, StoreFailed
 from orbit_lite.storage import SqliteLogStore, describe, mark
 from orbit_lite.storage import tail as _tail
-from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
+from tests.storage.contract import meta_of, put_snapshot
 from tests.storage.test_damage import entry
 
 BLOCK, BLOCKS = 4096, 8

@@ -13,7 +13,7 @@ from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.storage import SqliteLogStore, describe, lower_term, recover_unsafe
 from orbit_lite.storage.raft_log import create_store
-from orbit_lite.testing.log_store_contract import entries_of, meta_of, put_snapshot
+from tests.storage.contract import entries_of, meta_of, put_snapshot
 
 LAST = (1 << 64) - 2
 ALONE = Configuration("test", (Member(NodeId("a")),))

@@ -25,8 +25,8 @@ from orbit_lite.storage import (
     restore_machines,
 )
 from orbit_lite.storage.raft_log import create_store
-from orbit_lite.testing.log_store_contract import CONFIGURATION, entries_of, meta_of, put_snapshot, snapshot_of
 from tests import needs
+from tests.storage.contract import CONFIGURATION, entries_of, meta_of, put_snapshot, snapshot_of
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 

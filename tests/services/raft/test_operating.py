@@ -12,8 +12,8 @@ from orbit_lite.raft import ChangeRefused
 from orbit_lite.services import RaftAdminService
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, contents, export_snapshot, kept, read_backup
 from orbit_lite.storage.rows import load_entry
-from orbit_lite.testing.log_store_contract import entries_of
 from tests.raft.test_consensus import Ledger
+from tests.storage.contract import entries_of
 
 A, B, C = map(NodeId, "abc")
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from orbit_lite.directory.etcd.keys import OWNERS, member_key
 from orbit_lite.model import NodeId
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, draw_weighted, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, full_plan
 from orbit_lite.testing.simulation.kernel.hardware import Hardware
 from orbit_lite.testing.simulation.kernel.network import between
 from orbit_lite.testing.simulation.kernel.process import Process
@@ -15,6 +15,7 @@ from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from tests.simulators.directory.cluster import LEASE, Cluster
 from tests.simulators.directory.network import ETCD
 from tests.simulators.directory.node import Node
+from tests.simulators.faults import draw_weighted
 
 DIRECTORY_RULES = {
     "single activation": "An actor runs on at most one node at a time.",

@@ -13,9 +13,10 @@ from orbit_lite.directory.replicated import commands, machine
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Member
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, draw_weighted, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, full_plan
 from orbit_lite.testing.simulation.kernel.network import Link, between, links
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+from tests.simulators.faults import draw_weighted
 from tests.simulators.leases.cluster import Cluster
 from tests.simulators.leases.log import LEASES, RAFT
 from tests.simulators.leases.node import FAILOVER, GRACE, Node

@@ -9,8 +9,8 @@ import pytest
 from orbit_lite.errors import InternalError
 from orbit_lite.model import HeartBeat, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, LogStore, SnapshotChunk, SnapshotMeta, StoreFailed
-from orbit_lite.testing.log_store_contract import put_snapshot
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum
+from tests.storage.contract import put_snapshot
 
 CONFIGURATION = Configuration("c")
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import math
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from random import Random
 
 from orbit_lite.testing.simulation.kernel.process import running
 from orbit_lite.testing.simulation.kernel.world import Violation, World
@@ -30,20 +29,6 @@ class Action:
 
     def __str__(self) -> str:
         return f"{self.time:9.4f}  {self.kind} {' '.join(f'{draw:.3f}' for draw in self.draws)}"
-
-
-def draw_weighted(
-    random: Random, weights: Mapping[str, float], intervals: Sequence[float], begin: float, end: float
-) -> Iterator[Action]:
-    """Yield random faults from `begin` to `end`, of a random subset of the kinds in `weights`.
-
-    The mean time between two faults is drawn from `intervals`.
-    """
-    kinds = [kind for kind in weights if random.random() < 0.6] or [*weights][:1]
-    interval, time = random.choice(intervals), begin
-    while (time := time + random.expovariate(1 / interval)) < end:
-        kind = random.choices(kinds, [weights[kind] for kind in kinds])[0]
-        yield Action(time, kind, (random.random(), random.random(), random.random()))
 
 
 def duration(draw: float, longest: float = 6.0) -> float:

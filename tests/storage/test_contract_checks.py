@@ -9,7 +9,7 @@ import pytest
 from orbit_lite.model import LogEntry
 from orbit_lite.raft import HardState, LogStore, SnapshotChunk, SnapshotMeta
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.log_store_contract import CONTRACT, Shelf
+from tests.storage.contract import CONTRACT, Shelf
 
 
 class Standing:

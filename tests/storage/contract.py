@@ -1,4 +1,4 @@
-"""The LogStore contract tests, to run against your own store.
+"""The checks of the contract of `LogStore`, and values for other tests of stores.
 
     @pytest.mark.parametrize("check", CONTRACT, ids=lambda check: check.__name__)
     def test_my_store_keeps_the_contract(check, tmp_path):
