@@ -6,10 +6,10 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitClient
-from releases import RELEASES
+from releases import RELEASES, VERSIONS
 from releases.bank import Archive
 from tests.release import test_upgrade
-from tests.release.test_upgrade import NEW, PATIENCE, serve, start_ledger
+from tests.release.test_upgrade import HELD, NEW, PATIENCE, serve, start_ledger
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(1200)]
 cluster, places = test_upgrade.cluster, test_upgrade.places
@@ -17,10 +17,10 @@ cluster, places = test_upgrade.cluster, test_upgrade.places
 ADVICE = "stop all nodes, upgrade them all"
 
 
-async def expect_refusal(cluster, name):
+async def expect_refusal(cluster, name, advice=ADVICE):
     assert await asyncio.to_thread(cluster.nodes.pop(name).wait, PATIENCE) != 0
     log = cluster.log(name)
-    assert ADVICE in log
+    assert advice in log
     (cluster.folder / f"{name}.log").unlink()
 
 
@@ -57,6 +57,37 @@ async def test_a_roll_is_refused_and_a_full_stop_works_though_a_member_stays_dea
         cluster.nodes[name].kill()
         await asyncio.to_thread(cluster.nodes.pop(name).wait)
     await start(NEW, "n1", "n3")
+    assert await add() == [4] * 6
+    await cluster.finish()
+
+
+@pytest.mark.parametrize("places", ["raft"], indirect=True)
+async def test_the_last_release_must_drop_its_compatible_with_before_a_roll(places, code_of, cluster):
+    async def start(name, code, **variables):
+        serve(cluster, name, code, *places[name], **variables)
+        await cluster.ready(name)
+
+    async def add():
+        async with OrbitClient(cluster.url("n1"), request_timeout=PATIENCE) as client:
+            return [await client.actor(Archive, key).add(2) for key in range(6)]
+
+    async def all_vote():
+        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
+
+    old = code_of(RELEASES[-1])
+    for name in cluster.ports:
+        await start(name, old, ORBIT_COMPATIBLE_WITH=VERSIONS[RELEASES[-2]])
+    await cluster.until("all nodes vote", all_vote)
+    assert await add() == [2] * 6
+
+    await cluster.stop("n3")
+    serve(cluster, "n3", NEW, *places["n3"], **HELD)
+    await expect_refusal(cluster, "n3", "without that setting")
+
+    await start("n3", old)
+    for name, code, variables in [("n1", old, {}), ("n2", old, {}), ("n3", NEW, HELD)]:
+        await cluster.stop(name)
+        await start(name, code, **variables)
     assert await add() == [4] * 6
     await cluster.finish()
 
