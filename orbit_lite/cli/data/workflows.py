@@ -297,6 +297,7 @@ def start(
 
     ARGS are read as by `invoke`. With --keys, one run starts for each actor. With --id, the command is safe to repeat.
     """
+    from orbit_lite.actors.runs.states import CLUSTER_IS_PAUSED
     from orbit_proto.orbit import lite
 
     if keys is None:
@@ -318,7 +319,8 @@ def start(
             )
             runs.append({"actor": str(actor), "id": run.id, "status": run.status})
             if not as_json:
-                print(f"run {quote(run.id)} of {quote(str(actor))} is {run.status}")
+                status = f"saved, but {run.problem}" if run.problem == CLUSTER_IS_PAUSED else run.status
+                print(f"run {quote(run.id)} of {quote(str(actor))} is {status}")
 
     _ask_runs(node, send)
     if as_json:

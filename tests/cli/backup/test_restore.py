@@ -447,6 +447,8 @@ async def test_scheduled_calls_and_runs_wait_through_restarts_until_they_are_res
         assert "paused since the restore" in (await command("status", at=new)).out
         assert "`orbit-lite resume`" in (await command("workflows", "list", at=new)).out
         assert "`orbit-lite resume`" in (await command("workflows", "show", "Account", "ann", "bonus", at=new)).out
+        started = await command("workflows", "start", "Account", "bob", "bonus", at=new)
+        assert "is saved, but the cluster is paused" in started.out
         assert await ann.credit(0) == 0
         assert (await command("resume", "--json", at=new)).document == {"was_paused": True}
         while await ann.credit(0) != 107:

@@ -250,7 +250,9 @@ class Runs(lite.RunsBase):
             if isinstance(error, InvocationFailed) and error.code is Status.UNIMPLEMENTED:
                 raise ParseError(f"{quote(actor.addressable_type)} has no workflow {quote(asked.method)!r}") from error
             raise for_caller(error)  # noqa: B904  # it is the same error
-        return lite.StartRunResponse(view["id"], view["status"], view["result"], redact(view["problem"]))
+        is_held = view["status"] not in ENDED and self._system._workflows.engine.batcher.is_held()
+        problem = CLUSTER_IS_PAUSED if is_held else redact(view["problem"])
+        return lite.StartRunResponse(view["id"], view["status"], view["result"], problem)
 
     # ------------------------------------------------------------ queues
 
