@@ -81,14 +81,14 @@ async def test_awaiting_the_close_of_a_server_waits_for_handlers_and_connections
 
 async def test_awaiting_the_close_of_a_channel_waits_for_its_connection(scene):
     _, _, channel = scene
-    (connection,) = channel._connector.dialer.connections
+    (connection,) = channel._orbit_connector.dialer.connections
     assert await channel.close() is None
     assert connection.has_closed
 
 
 async def test_the_plain_calls_act_at_once_and_warn_of_nothing(scene):
     _, server, channel = scene
-    (connection,) = channel._connector.dialer.connections
+    (connection,) = channel._orbit_connector.dialer.connections
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", RuntimeWarning)
         channel.close()

@@ -42,7 +42,7 @@ async def test_8_mib_take_two_round_trips_in_messages_of_any_size(transfer, size
     async with serving(delay=ROUND_TRIP / 2) as server, connected() as channel:
         await get(channel)
         assert await round_trips(transfer(channel, 8 * MIB // size, size)) == 2
-        assert server._gate.load.reserve.free == channel._connector.dialer.load.reserve.free == 128 * MIB
+        assert server._gate.load.reserve.free == channel._orbit_connector.dialer.load.reserve.free == 128 * MIB
 
 
 @pytest.mark.parametrize("transfer", [upload, download])
@@ -74,7 +74,7 @@ async def test_slow_handlers_of_many_distant_clients_fit_the_servers_budget():
 async def test_a_slow_reader_of_a_distant_server_fits_the_clients_budget():
     async with serving(delay=ROUND_TRIP / 2), connected(max_waiting=6 * MIB) as channel:
         await download(channel, 20, 600_000, pause=1)
-        assert channel._connector.dialer.load.reserve.free == 3 * MIB
+        assert channel._orbit_connector.dialer.load.reserve.free == 3 * MIB
 
 
 @pytest.mark.parametrize("size", [64 * KIB, 8 * MIB])

@@ -67,7 +67,7 @@ async def connected(kind="channel", **config):
     config = TransportConfig(max_connections_per_endpoint=1, **config)
     async with ConnectionPool(config) as pool, Channel.from_url(URL, config=config) as channel:
         yield pool.channel(URL) if kind == "pool" else channel
-    assert pool._load.size == channel._connector.dialer.load.size == 0
+    assert pool._load.size == channel._orbit_connector.dialer.load.size == 0
 
 
 def request(channel, name):

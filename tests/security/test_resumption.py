@@ -24,7 +24,7 @@ async def ask(server, credentials):
     """Call on a new connection. Return the caller's name on the server, and whether a session was resumed."""
     async with Channel("localhost", server.port, ssl=credentials) as channel:
         reply = await channel.unary_unary(PATH, StringValue(), StringValue)
-        (connection,) = (connection for connection in channel._connector.dialer.connections if connection.is_open)
+        (connection,) = (connection for connection in channel._orbit_connector.dialer.connections if connection.is_open)
         return reply.value, connection.outbox.transport.get_extra_info("ssl_object").session_reused
 
 

@@ -50,7 +50,7 @@ def _drop_if_unused(link: PeerLink, lane: Lane) -> None:
 
 
 def _was_heard_lately(lane: Lane) -> bool:
-    connection = lane.channel._connector.connection
+    connection = lane.channel._orbit_connector.connection
     if connection is None or not lane.channel.is_connected:
         return False
     return connection.loop.time() - connection.last_received < _QUIET

@@ -57,7 +57,7 @@ def test_a_loop_that_we_cannot_run_closes_its_connections_when_it_cancels_its_ta
         for _ in range(2):
             with asyncio.Runner(loop_factory=Guest) as runner:
                 runner.run(call(channel))
-            assert not channel._connector.dialer.connections
+            assert not channel._orbit_connector.dialer.connections
 
     async def main():
         async with Server([GrpcHealthService()]) as server:

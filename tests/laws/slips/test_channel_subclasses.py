@@ -38,6 +38,22 @@ async def test_each_call_of_a_stub_passes_an_overridden_request(make_channel, st
         assert channel.paths == list(PATHS.values())
 
 
+async def test_a_subclass_may_have_a_connector_and_a_finalizer_of_its_own():
+    class Proxied(rpc.Channel):
+        def __init__(self, address):
+            super().__init__(address)
+            self._connector = "socks5"
+
+        def __del__(self):
+            super().__del__()
+
+    async with Echo() as echo:
+        await echo.start()
+        async with Proxied(echo.address) as channel:
+            assert await channel.unary_unary(PATHS["unary_unary"], WORD, type(WORD)) == WORD
+        channel.__del__()
+
+
 async def test_a_stub_calls_the_channel_that_was_last_assigned_to_it():
     async with Echo() as first, Echo() as second:
         await first.start()

@@ -78,7 +78,7 @@ async def test_calls_go_on_when_a_breaker_closes(virtual_monotonic):
 def test_a_call_does_not_wait_behind_the_call_of_a_resting_loop():
     async def begin():
         (call,) = start(channel, 30)
-        while channel._connector._outage.calls.oldest is None:  # noqa: ASYNC110
+        while channel._orbit_connector._outage.calls.oldest is None:  # noqa: ASYNC110
             await asyncio.sleep(0)
         return call
 

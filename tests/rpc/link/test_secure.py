@@ -68,7 +68,7 @@ async def test_the_next_connection_is_a_short_handshake(server: Server, authorit
     for _ in range(3):
         async with Channel.from_url(address(server), ssl=credentials) as channel:
             assert await echo(channel, "x") == "x"
-            (connection,) = channel._connector.dialer.connections
+            (connection,) = channel._orbit_connector.dialer.connections
             transport = connection.outbox.transport
             assert transport is not None
             reused.append(transport.get_extra_info("ssl_object").session_reused)
@@ -139,7 +139,7 @@ async def test_a_client_that_leaves_a_stream_causes_no_log_line(
         try:
             await stream.send_message(StringValue())
             await may_leave.wait()
-            (connection,) = channel._connector.dialer.connections
+            (connection,) = channel._orbit_connector.dialer.connections
             # The client leaves while the handler runs, so a write is the first to notice.
             with connection.outbox.transport.get_extra_info("socket").dup() as of_client:
                 of_client.shutdown(socket.SHUT_RDWR)

@@ -134,7 +134,7 @@ async def test_calls_in_a_row_share_a_socket_which_closes_when_it_is_idle(shop, 
     for text in ("a", "fail", "large", "long failure", "b"):
         with suppress(NotFound):
             await ask(channel, text)
-        await until(lambda: channel._connector.connection._idle)  # the end of a response may follow its trailers
+        await until(lambda: channel._orbit_connector.connection._idle)  # the end of a response may follow its trailers
     assert len({call.peer.port for call in shop.calls}) == 1
     monkeypatch.setattr(http1, "MAX_IDLE", 0)
     await until(lambda: not host.connections)
@@ -144,8 +144,8 @@ async def test_calls_in_a_row_share_a_socket_which_closes_when_it_is_idle(shop, 
 
 async def test_a_socket_that_gunicorn_is_about_to_close_is_not_used_again(shop, channel):
     await ask(channel)
-    await until(lambda: channel._connector.connection._idle)
-    channel._connector.connection._idle[0]._idle_since -= 1.7
+    await until(lambda: channel._orbit_connector.connection._idle)
+    channel._orbit_connector.connection._idle[0]._idle_since -= 1.7
     await ask(channel)
     assert len({call.peer.port for call in shop.calls}) == 2
 

@@ -81,7 +81,7 @@ async def test_standing_by_keeps_no_connection_to_another_member_and_trusts_nobo
 @pytest.mark.parametrize("was_used", [False, True])
 async def test_a_silent_spare_connection_is_tested_and_replaced_if_it_is_dead(was_used, reserve_port, monkeypatch):
     def connection():
-        return link._lane(Purpose.CONSENSUS).channel._connector.connection
+        return link._lane(Purpose.CONSENSUS).channel._orbit_connector.connection
 
     async with deployed(reserve_port, "ab") as cluster, ConnectionPool() as pool:
         us, peer = cluster.members
