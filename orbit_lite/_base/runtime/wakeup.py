@@ -10,7 +10,7 @@ That takes an imitation of a future. On an unknown Python, and without fast path
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextvars import Context
 from types import SimpleNamespace
 from typing import Any, cast
@@ -149,3 +149,12 @@ def fire_all(wakeups: Iterable[Wakeup], loop: asyncio.AbstractEventLoop) -> None
     finally:  # also if a task raised SystemExit: the others have to clean up
         for wakeup in left:
             wakeup.fire_soon()
+
+
+def after_reads(loop: asyncio.AbstractEventLoop) -> Awaitable[None]:
+    """Return a wait that ends in the loop's next turn, among its timers. `sleep(0)` ends before that turn's reads."""
+    if not _IMITATES or may_nest(loop):  # the task would resume a turn later, and other loops refuse a negative delay
+        return asyncio.sleep(0)
+    wakeup = Wakeup(loop)
+    loop.call_later(-1, fire_all, [wakeup], loop)  # a delay of 0 would never end while a test freezes the clock
+    return wakeup

@@ -13,6 +13,8 @@ import asyncio
 from time import perf_counter  # uvloop's own clock stands still during a turn
 from weakref import WeakKeyDictionary
 
+from orbit_lite._base.runtime.wakeup import after_reads
+
 #: Most messages of a burst.
 BURST = 48
 #: Messages after which a new stream first looks how long they have taken. Its first six come in a row.
@@ -59,7 +61,7 @@ class Burst:
         cost = self._cost  # a task that uses the stream's other direction may change it
         took = min(self._size * cost, self._limit)
         in_bursts = _time_in_bursts[self._loop] = _time_in_bursts.get(self._loop, 0.0) + took
-        await asyncio.sleep(0)
+        await after_reads(self._loop)
         others = perf_counter() - now - (_time_in_bursts[self._loop] - in_bursts)
         self._limit = max(BURST_TIME, others)
         return self._begin(self._fitting(cost))

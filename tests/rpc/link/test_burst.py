@@ -1,12 +1,15 @@
 """A stream that never has to wait yields by time. The clock here advances only by the work that a test pretends."""
 
 import asyncio
+import socket
+import sys
 from itertools import groupby
 
 import pytest
 
+from orbit_lite._base.runtime.wakeup import _IMITATES
 from orbit_lite.rpc.link import burst as _burst
-from tests.rpc.link.test_stream import opened
+from tests.rpc.link.test_stream import REQUEST, opened
 
 
 class Work:
@@ -75,3 +78,36 @@ async def test_a_stream_that_waits_between_its_messages_yields_rarely(pair, work
         await stream.share()
         yields += marker.done()
     assert yields <= 200 // 48
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="its loop has no add_reader")
+@pytest.mark.skipif(not _IMITATES, reason="a pause is then `sleep(0)`")
+async def test_what_arrives_during_a_burst_is_read_before_the_next_burst(pair, work):
+    _, stream, _ = await opened(pair)
+    loop = asyncio.get_running_loop()
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        loop.add_reader(ours, lambda: work.do(ours.recv(9).decode(), 0))
+        await work.send(stream, "before", 100, 0)
+        theirs.send(b"call")
+        await work.send(stream, "after", 300, 0)
+        loop.remove_reader(ours)
+    assert work.order[: work.order.index("call")].count("after") <= _burst.BURST
+
+
+async def test_what_another_call_sends_during_a_pause_leaves_before_the_next_burst(pair, work):
+    joined, stream, _ = await opened(pair)
+    await work.send(stream, "before", 100, 0)
+    written = len(joined.to_server.written)
+    calling = asyncio.create_task(joined.client.open_stream(lambda: REQUEST, end=True))
+    while not calling.done():
+        await stream.share()
+    assert len(joined.to_server.written) > written
+
+
+async def test_a_pause_ends_while_the_clock_stands_still(pair, work, monkeypatch):
+    """As with freezegun. The time is so large that the clock's resolution adds nothing to it."""
+    _, stream, _ = await opened(pair)
+    with monkeypatch.context() as frozen:
+        frozen.setattr("time.monotonic", lambda: 1.8e9)
+        await work.send(stream, "stream", 300, 0)
