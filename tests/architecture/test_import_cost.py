@@ -22,12 +22,14 @@ NEVER = (
 )
 NO_CLIENT = f"{NEVER} .raft .rpc.server.serving"
 NO_CHANNEL = f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model .actors .node"
+#: What only a lookup of a host name needs.
+NAMES = "encodings.idna concurrent.futures.thread"
 
 
 @pytest.mark.parametrize(
     ("name", "forbidden"),
     [
-        ("Channel", f"{NO_CHANNEL} .rpc.client.pool .rpc.client.retry .codec.descriptors"),
+        ("Channel", f"{NO_CHANNEL} {NAMES} .rpc.client.pool .rpc.client.retry .codec.descriptors .telemetry.metrics"),
         (
             "OrbitClient",
             f"{NO_CLIENT} .actors.workflows.primitives .actors.workflows.replay .actors.calls.cell",

@@ -23,10 +23,10 @@ from orbit_lite.rpc.wire.headers import RequestHeads
 from orbit_lite.rpc.wire.metadata import Metadata
 from orbit_lite.rpc.wire.serialization import encoder
 from orbit_lite.rpc.wire.sub_messages import limited_decoder
-from orbit_lite.telemetry.metrics import MethodStats
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.extensions import Extensions
+    from orbit_lite.telemetry.metrics import MethodStats
 
 # Form: grpc/doc/PROTOCOL-HTTP2.md, `User-Agent`. The version is looked up, since rpc must not import the top package.
 USER_AGENT = (

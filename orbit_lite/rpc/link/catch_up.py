@@ -45,7 +45,7 @@ class _Connection(Protocol):
     def is_idle(self) -> bool: ...
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _Rest:
     """The data that has arrived during one rest, and the calls that wait for it.
 

@@ -52,7 +52,7 @@ def _opened_ids(events: Iterable[Event]) -> Iterator[int]:
             yield from (stream_id for stream_id, _ in event.run)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Ticket:
     """The state of one connection in the queue. Times are those of the event loop.
 
