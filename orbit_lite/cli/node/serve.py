@@ -47,7 +47,7 @@ _FORCED_EXIT = "the node has stopped, and exits without waiting for the threads 
 def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any) -> None:
     """Run a node until it is stopped.
 
-    Durable actors, workflows and jobs need a place: --data-dir, --state, or a cluster.
+    To save durable actors, workflows and jobs, pass --data-dir or --state, or start the node in a cluster.
 
     When the node listens, it prints a line on stdout; with --json, an object with node_id, url, port, http_url and pid.
     It may still wait for its cluster or database then: `orbit-lite health` tells when it is ready.
@@ -174,7 +174,7 @@ def _check_place(config: NodeConfig, project: Project) -> None:
     if project.folder.exists():
         folder = shell_word(project.folder)
         advice = f"give --data-dir {folder}, where they are so far. If deploys replace that folder, move it first"
-    raise ConfigurationError(f"without DEBUG, the node needs a place for its runs: {advice}")
+    raise ConfigurationError(f"without DEBUG, the node must be told where to save its runs: {advice}")
 
 
 def _is_in_memory(config: NodeConfig) -> bool:
