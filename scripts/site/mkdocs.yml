@@ -150,6 +150,10 @@ nav:
       - Converters: reference/converters.md
       - gRPC services: reference/services.md
       - Actors: reference/actors.md
+      - Transactions: reference/transactions.md
+      - Collections and queries: reference/collections.md
+      - Subscriptions: reference/subscriptions.md
+      - Changes to a class: reference/class-changes.md
       - Jobs: reference/jobs.md
       - Workflows and queues: reference/workflows.md
       - Testing: reference/testing.md
@@ -201,8 +205,6 @@ nav:
           - Hypothesis strategies: reference/python/orbit_lite.testing.strategies.md
           - etcd for tests: reference/python/orbit_lite.testing.etcd.md
   - Explanation:
-      - Actors: explanation/actors.md
-      - Transactions: explanation/transactions.md
       - Consensus: explanation/consensus.md
       - Security: explanation/security.md
   - Contributing:

@@ -2,7 +2,8 @@
 
 Any code may change a lent value at any time, so each call must look at all of them. Encoding a value takes about a
 hundred times as long as comparing it with a snapshot. So lent values rest on *shelves*, each with one snapshot. A shelf
-goes back to the live values when one of its values changes, is read, or is replaced.
+goes back to the live values when one of its values changes, is read, or is replaced. A call then spends about
+0.3 ms on 1,000 small values.
 """
 
 from __future__ import annotations

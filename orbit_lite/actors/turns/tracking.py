@@ -11,7 +11,8 @@ Nothing tells who has changed a lent value, so a rollback also undoes what tasks
 
 Tracking ends when reference counts show that no other code refers to the value or to a mutable part of it. On PyPy, and
 wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only a
-few kept values are tracked, unless a task of the actor runs.
+few kept values are tracked, unless a task of the actor runs. There, an actor counts as having tasks until the next
+garbage collection. The constants below bound all this, and a change to a value beyond them is lost.
 """
 
 from __future__ import annotations
