@@ -414,6 +414,9 @@ def _python(words: Sequence[str]) -> list[str]:
     if words[1].startswith(("scripts/", "tests/")):
         assert (ROOT / words[1]).exists()
         return ["true"]
+    if list(words[1:3]) == ["-m", "tests.simulators"]:  # only a checkout's root has them
+        subprocess.run([sys.executable, *words[1:]], cwd=ROOT, check=True)
+        return ["true"]
     if list(words[1:]) == ["-m", "build"]:
         pytest.importorskip("build")
         return [*words, "--no-isolation"]  # the tests have the back ends, and download nothing
