@@ -276,7 +276,10 @@ async def test_a_snapshot_keeps_up_with_the_log() -> None:
 
 class WithSlots:
     __slots__ = ()
-    apply, snapshot, restore = Slow.apply, Slow.snapshot, Slow.restore
+    snapshot, restore = Slow.snapshot, Slow.restore
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        return data
 
 
 @pytest.mark.parametrize("cls", [Slow, WithSlots])
@@ -285,7 +288,11 @@ async def test_a_machine_that_has_served_one_start_is_refused_for_another(cls: t
     await (await started([ME], cls(), store)).stop()
     with pytest.raises(ClusterMismatch):  # a start that fails does not use the machine up
         await MemoryNetwork().start(RaftConsensus(LEADER, [LEADER], store=store, machines={"data": machine}))
-    await (await started([ME], machine, store)).stop()
+    async with await started([ME], machine, store):  # nor does one without a command, once it has stopped
+        with pytest.raises(ConfigurationError, match="'data' has served another start"):
+            await started([ME], machine, MemoryLogStore())
+    async with await started([ME], machine, store) as node:
+        await node.propose("data", b"1")
 
     with pytest.raises(ConfigurationError, match="'data' has served another start"):
         await started([ME], machine, store)
