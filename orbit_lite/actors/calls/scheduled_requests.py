@@ -5,7 +5,7 @@ A request counts as a change unless it is known to be none:
 | request | is no change if |
 |---|---|
 | a call that has returned | its callee says so; see `ActorCall.is_harmless` |
-| a call that has failed | it has not run, or it has failed in its callee, which saves a stop itself if need be |
+| a call that has failed | it has not run, or it has failed just now in its callee, which saves a stop if need be |
 | a call without an answer, a stream, a call with a key | its method is read-only |
 | a transaction | it has aborted, or has only read |
 | a request through a client | it has not run |
@@ -28,7 +28,6 @@ from orbit_lite.errors import (
     CommitRefused,
     DrainingError,
     Executed,
-    IdempotencyKeyReused,
     LeaseExpired,
     OrbitError,
     StateUnavailable,
@@ -206,8 +205,6 @@ def is_lost(call: ActorCall, error: OrbitError | None) -> bool:
 def _is_clean_failure(call: ActorCall, error: BaseException) -> bool:
     """Return whether a failed call has changed nothing, or else has saved a stop itself."""
     if not isinstance(error, OrbitError):
-        return False
-    if isinstance(error, IdempotencyKeyReused) and error.executed is Executed.MAYBE:  # a lost attempt has made it
         return False
     is_watched = delivery_of(call.id.partition(".")[0]) is not None
     return error.executed is Executed.NO or (error.executed is Executed.YES and is_watched)

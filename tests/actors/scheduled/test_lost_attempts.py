@@ -121,6 +121,15 @@ class Cashier:
             await self.context.transact(self._account().book, cents, id=cents)
             await asyncio.sleep(5)
 
+    async def delegate(self) -> None:
+        await self.context.actor(Cashier, "desk").book_and_fail()
+
+    async def book_and_fail(self) -> None:
+        await self.context.actor(Account, "a").book(1)
+        await asyncio.sleep(5)
+        self.times.append("failed")
+        raise ConnectionError("the mail server is down")
+
     async def note_time(self) -> None:
         self.times.append(due_time())
         await asyncio.sleep(5)
@@ -211,6 +220,21 @@ async def test_a_method_that_only_transacts_is_never_parked(cluster, delay):
     cluster.restart("n1")
     await asyncio.sleep(60)
     assert await outcome(cluster, "a") == ([1], [])
+
+
+@pytest.mark.parametrize("delay", [step * 0.0005 for step in range(16)])
+@virtual_time
+async def test_a_callees_saved_failure_parks_the_call_even_if_a_crash_has_lost_its_stop(cluster, times, delay):
+    """The second crash comes before the failure is saved, between that and its stop, or after both."""
+    await cluster.actor(Cashier, "a").plan("delegate")
+    await asyncio.sleep(2)
+    cluster.restart("n1")
+    while not times:  # noqa: ASYNC110  # the node has another loop
+        await asyncio.sleep(0.0005)
+    await asyncio.sleep(delay)
+    cluster.restart("n1")
+    await asyncio.sleep(60)
+    assert await outcome(cluster, "a") == ([1], ["parked"])
 
 
 @virtual_time
