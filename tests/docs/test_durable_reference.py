@@ -18,10 +18,10 @@ from orbit_lite.testing import MemoryNode, virtual_time
 FOLDER = Path(__file__).parents[2] / "docs/reference"
 
 
-def examples(page, **names):
-    """Return what the Python blocks of a page define. They can use `names`."""
+def examples(page):
+    """Return what the Python blocks of a page define."""
     text = (FOLDER / page).read_text(encoding="utf-8")
-    names["__name__"] = __name__
+    names = {"__name__": __name__}
     for code in re.findall(r"^```python\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
         exec(code, names)  # noqa: S102  (our own text)
     return SimpleNamespace(**names)
@@ -56,7 +56,7 @@ async def test_scheduled_calls():
         async def book(self, cents: int, at: datetime) -> None:
             calls.append(cents)
 
-    page = examples("actors.md", Account=Ledger)
+    page = examples("actors.md")
 
     @actor("Trial")
     class Trial:
@@ -82,22 +82,23 @@ async def test_scheduled_calls():
 
 @virtual_time
 async def test_a_transaction_with_an_id_pays_once():
-    page = examples("transactions.md", Account=Account)
+    page = examples("transactions.md")
     async with MemoryNode(actors=[Account]) as node:
-        await node.actor(Account, "alice").credit(1000)
-        await page.pay(node)
-        await page.pay(node)
-        assert await node.actor(Account, "bob").balance() == 500
+        alice, bob = node.actor(Account, "alice"), node.actor(Account, "bob")
+        await alice.credit(1000)
+        await page.pay(node, alice, bob)
+        await page.pay(node, alice, bob)
+        assert await bob.balance() == 500
 
 
 @virtual_time
 async def test_a_collection_and_the_pages_of_a_query():
-    page = examples("collections.md", Order=Order)
+    page = examples("collections.md")
     async with MemoryNode(actors=[page.Chat, Order]) as node:
         await node.actor(page.Chat, 1).count_post("ann")
         for number in range(1, 61):
             await node.actor(Order, number).add(number)
-        assert [key for key, _ in await page.two_pages(node)] == list(range(1, 61))
+        assert [key for key, _ in await page.two_pages(node.find(Order))] == list(range(1, 61))
 
 
 @virtual_time
@@ -121,10 +122,7 @@ def test_an_upgrade_converts_the_saved_fields():
 
 @virtual_time
 async def test_steps_and_signals():
-    async def charge(cents: int) -> int:
-        return cents
-
-    page = examples("workflows.md", charge=charge)
+    page = examples("workflows.md")
 
     @actor("Purchase")
     class Purchase(Order):
@@ -136,7 +134,7 @@ async def test_steps_and_signals():
     async with MemoryNode(actors=[Purchase]) as node:
         purchase = node.actor(Purchase, 1)
         await purchase.fulfil(500)
-        assert await purchase.page(0, 1) == 500
+        assert await purchase.page(0, 1) == 1001
         run = await node.launch(purchase.review)
         await purchase.approve("ann")
         assert await run.result() == "ann"
