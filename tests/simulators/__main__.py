@@ -16,6 +16,7 @@ from orbit_lite.testing.simulation import Summary
 from tests.simulators.actors.seeds import ACTOR_EFFECTS, ACTOR_RULES, run_actors
 from tests.simulators.directory import DIRECTORY_FAULTS, DIRECTORY_RULES, run_directory, run_fleet
 from tests.simulators.leases import LEASE_EFFECTS, LEASE_RULES, run_leases
+from tests.simulators.majority import HARDSHIPS, MAJORITY_RULES, run_majority
 
 COMMAND = "python -m tests.simulators"
 
@@ -23,6 +24,18 @@ COMMAND = "python -m tests.simulators"
 @click.group()
 def main() -> None:
     """Test orbit-lite itself in simulated clusters. The first broken rule ends a batch with exit status 1."""
+
+
+@main.command(short_help="Simulate whole members of Raft under one lasting hardship.")
+@batch_options
+def majority(**options: Any) -> None:
+    """Let members of Raft work on thin or broken links, or with slow state machines.
+
+    A majority that can exchange every message must get ahead, and no needless election may disturb it.
+    """
+    if options["nodes"] == 1:
+        raise click.BadParameter("a hardship needs at least 2 nodes", param_hint="--nodes")
+    sys.exit(run_batch(f"{COMMAND} majority", run_majority, MAJORITY_RULES, Summary(HARDSHIPS), **options))
 
 
 @main.command(short_help="Simulate durable actors on top of a simulated log.")

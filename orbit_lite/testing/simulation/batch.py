@@ -13,9 +13,8 @@ from typing import Any, TypeAlias
 
 from orbit_lite.raft import StateMachine
 from orbit_lite.testing.simulation.adversary import ATTACKS
-from orbit_lite.testing.simulation.kernel.driver import Plan, Report, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Plan, Report
 from orbit_lite.testing.simulation.machine import KeyValueMachine, Workload
-from orbit_lite.testing.simulation.majority import HARDSHIPS, MajoritySimulation
 from orbit_lite.testing.simulation.run import Simulation
 from orbit_lite.testing.simulation.shrink import shrink
 from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
@@ -25,7 +24,6 @@ Run: TypeAlias = Callable[..., Report]
 #: Effects of faults besides the faults themselves. A batch in which one never occurred has not tested it.
 EFFECTS = (
     *ATTACKS,
-    *HARDSHIPS,
     *(f"crash {point}" for point in ("before a write", "during a write", "after a write", "between sends")),
     "crash before applying",
     "crash after applying",
@@ -72,19 +70,10 @@ def run_seed(
 ) -> Report:
     """Simulate a Raft cluster under the random faults of one seed, and return the report.
 
-    With the default state machine and settings, every fifteenth seed (14, 29, 44, …) runs a `MajoritySimulation`
-    instead. It checks that commands keep being committed and applied while a majority can exchange every message.
-
     Args:
-        nodes: the number of nodes at the start. None takes 3 for even seeds and 5 for odd seeds, but 2 for every
-            third `MajoritySimulation`.
+        nodes: the number of nodes at the start. None takes 3 for even seeds and 5 for odd seeds.
     """
-    is_default = state_machine is KeyValueMachine and workload is None and config in {None, SimulationConfig()}
-    if not nodes and is_default and seed % 45 == 44:
-        nodes = 2
     nodes = nodes or (5 if seed % 2 else 3)
-    if seed % 15 == 14 and nodes >= 2 and is_default:
-        return MajoritySimulation(seed, nodes, plan or full_plan(config), traced=traced).run()
     return Simulation(
         seed,
         nodes,

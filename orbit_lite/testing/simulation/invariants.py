@@ -70,10 +70,6 @@ RULES = {
     "linearizability": "the history of all clients has a sequential explanation",
     "promotion": "without faults a learner gets its vote in time, also under steady writes (thesis 4.2.1)",
     "liveness": "without faults a leader is elected and a write is acknowledged in time",
-    "progress": "while a majority can exchange every message, commands commit, and each reachable member applies them",
-    "stable leader": "a healthy cluster has no election",
-    "available reads": "reads work while a majority answers heartbeats and nobody else can lead",
-    "bounded lag": "commits leave a majority at most an election timeout behind in applying",
     "convergence": "without faults all members apply the same entries in time",
     "no crash": "no input lets a node fail",
 }

@@ -48,12 +48,13 @@ class Mutant:
     actors: bool = False
     directory: bool = False
     leases: bool = False
+    majority: bool = False
     test: str = ""
 
     @property
     def command(self) -> tuple[str, ...]:
         """The module that runs its simulator, and the arguments that choose it."""
-        kinds = [kind for kind in ("actors", "directory", "leases") if getattr(self, kind)]
+        kinds = [kind for kind in ("actors", "directory", "leases", "majority") if getattr(self, kind)]
         command = ("tests.simulators", *kinds) if kinds else ("orbit_lite", "sim")
         return (*command, "--nodes", str(self.nodes)) if self.nodes else command
 

@@ -1,8 +1,6 @@
 """Checks that a majority that can exchange every message gets ahead, and that no needless election disturbs it.
 
-The laws are `progress`, `stable leader`, `available reads` and `bounded lag`; `invariants.RULES` states them.
-
-The other runs drive Raft's core themselves. Here each member is a whole `RaftConsensus` in a process of its own,
+`orbit-lite sim` drives Raft's core itself. Here each member is a whole `RaftConsensus` in a process of its own,
 because its driver decides which requests leave, and how long applying holds up the event loop.
 
 A run has one hardship, which lasts until the law is fulfilled or its time is up.
@@ -23,9 +21,17 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.network import MemoryTransport
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, full_plan
 from orbit_lite.testing.simulation.kernel.network import Call, Network, Weather, between, links, settle
 from orbit_lite.testing.simulation.kernel.process import Process
+from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+
+MAJORITY_RULES = {
+    "progress": "while a majority can exchange every message, commands commit, and each reachable member applies them",
+    "stable leader": "a healthy cluster has no election",
+    "available reads": "reads work while a majority answers heartbeats and nobody else can lead",
+    "bounded lag": "commits leave a majority at most an election timeout behind in applying",
+}
 
 HARDSHIPS = (
     "large messages lost",
@@ -51,6 +57,24 @@ _RECOVERY = {True: 5.0, False: 15.0}
 _LONG = 4.0
 #: Seconds of applying by which a majority may be behind the commits: the longest election timeout.
 _MAX_LAG = 2.0
+
+
+def run_majority(
+    seed: int,
+    nodes: int | None = None,
+    *,
+    config: SimulationConfig | None = None,
+    plan: Plan | None = None,
+    traced: bool = False,
+) -> Report:
+    """Simulate a Raft cluster under the hardship of one seed, and return the report.
+
+    Args:
+        nodes: at least 2. None takes 2 for a third of the seeds, and else 3 for even seeds and 5 for odd seeds.
+        config: ignored, since a run lasts as long as its hardship.
+    """
+    nodes = nodes or (2 if seed % 45 >= 30 else 5 if seed % 2 else 3)
+    return MajoritySimulation(seed, nodes, plan or full_plan(config), traced=traced).run()
 
 
 class _Request(Call):

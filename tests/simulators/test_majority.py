@@ -6,15 +6,15 @@ import pytest
 
 from orbit_lite.raft import exchange, replica
 from orbit_lite.raft.core import pace, patience, stalls
-from orbit_lite.testing.simulation import Action, Plan, explain, run_seed
-from orbit_lite.testing.simulation.majority import HARDSHIPS
+from orbit_lite.testing.simulation import Action, Plan, explain
+from tests.simulators.majority import HARDSHIPS, run_majority
 
 LOSS, READS, APPLY, THIN, HIDDEN, NO_SUCCESSOR, UNEQUAL, REPLAY = HARDSHIPS
 SEED = 29  # its transport reports moving bytes
 
 
 def run(hardship, draws=(0.0, 0.9, 0.0), nodes=3):
-    return run_seed(SEED, nodes, plan=Plan(1, 1, (Action(10.0, hardship, draws),)))
+    return run_majority(SEED, nodes, plan=Plan(1, 1, (Action(10.0, hardship, draws),)))
 
 
 @pytest.mark.parametrize("hardship", HARDSHIPS)
@@ -71,7 +71,7 @@ def test_rounds_for_reads_leave_the_places_of_all_other_requests_free(monkeypatc
 def test_a_failure_is_repeated_with_its_trace(monkeypatch):
     monkeypatch.setattr(stalls, "find_successor", lambda *_: None)
     report = run(LOSS)
-    traced = explain(report)
+    traced = explain(report, run=run_majority)
     assert (traced.rule, traced.digest) == ("progress", report.digest)
     assert any(LOSS in line for line in traced.trace)
 
@@ -80,5 +80,5 @@ def test_a_failure_is_repeated_with_its_trace(monkeypatch):
 @pytest.mark.seeds(1, of=8)
 def test_many_seeds_fulfil_the_law(seed):
     for number in range(20 * seed, 20 * seed + 20):
-        report = run_seed(15 * number + 14)
-        assert not report.problem, f"orbit-lite sim --seeds 1 --first-seed {report.seed}: {report.problem}"
+        report = run_majority(number)
+        assert not report.problem, f"python -m tests.simulators majority --seeds 1 --first-seed {number}"
