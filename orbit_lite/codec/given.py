@@ -23,11 +23,13 @@ def bytes_to_send(value: Any) -> bytes:
     """Return the content of a buffer, row by row. Raises TypeError, or ValueError for a buffer that is closed."""
     if isinstance(value, (bytes, bytearray)):
         return bytes(value)
+    found = type(value).__name__
     if not is_numpy(value, "generic"):  # numpy's numbers and strings are buffers, too
         with suppress(TypeError), memoryview(value) as view:
             if "O" not in "".join(view.format.split(":")[::2]):  # addresses of objects; names stand between colons
                 return view.tobytes()
-    raise TypeError(f"expected bytes, found {type(value).__name__}")
+            found += " of Python objects"
+    raise TypeError(f"expected bytes, found {found}")
 
 
 def list_to_keep(value: Any) -> Any:

@@ -118,9 +118,9 @@ class Target:
             target._lowered = self._lowered.copy()
             if request is not None and request < self.max_request_size:
                 target.max_request_size = request
-                target._lowered["(max_send_size, or else max_message_size)"] = "maxRequestMessageBytes"
+                target._lowered["(the sender's max_send_size, or else its max_message_size)"] = "maxRequestMessageBytes"
             if reply is not None and reply < self.max_reply_size:
-                target._lowered["(max_message_size)"] = "maxResponseMessageBytes"
+                target._lowered["(the receiver's max_message_size)"] = "maxResponseMessageBytes"
             if reply is not None:
                 target.max_reply_size = min(reply, self.max_reply_size)
                 target._max_result_size = min(reply, self._max_result_size)

@@ -64,7 +64,7 @@ def decompress(packed: bytes, max_size: int) -> Iterator[bytes]:
             if size > max_size:
                 raise ResourceExhausted(
                     f"received message is larger than the limit of {max_size} bytes when decompressed "
-                    "(max_message_size)",
+                    "(the receiver's max_message_size)",
                     retryable=False,
                 )
             if not piece and taken == len(packed) and not unpacker.eof:

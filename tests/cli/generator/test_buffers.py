@@ -121,3 +121,9 @@ def test_a_number_a_text_and_addresses_of_objects_are_refused(holding, place):
         message = holding(place, value)
         with pytest.raises(EncodeError, match=r"Holder\.\w+"):
             encode(message)
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_the_error_says_why_an_array_of_objects_is_refused(holding, place):
+    with pytest.raises(EncodeError, match="found ndarray of Python objects"):
+        encode(holding(place, numpy().array([b"a", None])))

@@ -231,7 +231,7 @@ async def test_wait_for_ready_of_a_pool_ties_no_balanced_call_to_a_server_that_h
 async def test_config_limits_messages_and_the_error_names_the_setting(client, server, kind):
     for setting, config in [
         ("max_send_size", rpc.TransportConfig(max_send_size=10)),
-        (r"\(max_message_size", rpc.TransportConfig(max_send_size=1000, max_message_size=10)),
+        ("receiver's max_message_size", rpc.TransportConfig(max_send_size=1000, max_message_size=10)),
     ]:
         channel = await client(server, server.address, config=config)
         assert await server.call(channel, kind, bytes(10))

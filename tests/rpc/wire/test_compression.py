@@ -61,7 +61,7 @@ def test_what_would_not_become_smaller_is_left_as_it_is() -> None:
 def test_the_limit_holds_for_the_content() -> None:
     packed = gzip.compress(b"x" * 1000)
     assert len(unpacked(packed, 1000)) == 1000
-    with pytest.raises(ResourceExhausted, match="limit of 999 bytes when decompressed"):
+    with pytest.raises(ResourceExhausted, match=r"limit of 999 bytes when decompressed \(the receiver's max_"):
         unpacked(packed, 999)
 
 
