@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from textwrap import indent
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any
 
 import betterproto
@@ -119,14 +119,15 @@ def _compiled(
         else:
             names[name] = value
     written = source if IS_KNOWN_PYTHON else renamed_tree(source, names, arguments)
-    exec(compile(written, "<orbit_lite.codec>", "exec"), names)  # noqa: S102  # see the module's docstring
-    made: Callable[..., Any] = names[function]
-    if IS_KNOWN_PYTHON:
-        code = made.__code__
+    module = compile(written, "<orbit_lite.codec>", "exec")
+    if IS_KNOWN_PYTHON:  # before the function exists: CPython does not specialize its calls once it gets other code
+        code = next(one for one in module.co_consts if isinstance(one, CodeType))
         used = (sys.intern(names[f"n{one[4:]}"]) if one.startswith("attr") else one for one in code.co_names)
         variables = (arguments.get(one, one) for one in code.co_varnames)
-        made.__code__ = code.replace(co_names=tuple(used), co_varnames=tuple(variables))
-    return made
+        renamed = code.replace(co_names=tuple(used), co_varnames=tuple(variables))
+        module = module.replace(co_consts=tuple(renamed if one is code else one for one in module.co_consts))
+    exec(module, names)  # noqa: S102  # see the module's docstring
+    return names[function]  # type: ignore[no-any-return]
 
 
 def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Callable[..., Any]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import dis
 import gc
+import sys
 import threading
 import weakref
 from types import ModuleType
@@ -66,6 +68,24 @@ def test_classes_of_sub_messages_are_compiled_on_first_use(descriptor_set: bytes
     assert "_orbit_codec" not in vars(forest)
     decode(tree, b"\x2a\x00")
     assert "_orbit_codec" in vars(forest)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 13), reason="older versions name their specialized instructions otherwise")
+def test_cpython_specializes_the_calls_of_compiled_functions() -> None:
+    cls = fresh()
+    write = codec_of(cls).encode
+
+    def call() -> None:
+        for _ in range(100):
+            write(cls(1))
+
+    tracer = sys.gettrace()  # coverage's
+    sys.settrace(None)
+    try:
+        call()
+    finally:
+        sys.settrace(tracer)
+    assert "CALL_PY_EXACT_ARGS" in {one.opname for one in dis.get_instructions(call, adaptive=True)}
 
 
 def test_a_subclass_gets_functions_of_its_own() -> None:
