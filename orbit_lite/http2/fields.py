@@ -95,7 +95,7 @@ class HeaderBlock:
 
     __slots__ = ("_problems", "_split", "content_length", "fields", "is_oversized", "memo", "plain")
 
-    def __init__(self, fields: Fields, *, is_oversized: bool = False) -> None:
+    def __init__(self, fields: Fields, is_oversized: bool = False) -> None:
         self.fields = fields
         #: Whether it exceeds the limit that we advertised. The user of the connection should refuse it.
         self.is_oversized = is_oversized
@@ -337,7 +337,7 @@ class HeaderDecoder:
         except HpackFault as error:
             raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"header block: {error}") from error
         size = reader.size  # RFC 9113 §6.5.2
-        block = HeaderBlock(fields, is_oversized=size > memory.limit or len(fields) > memory.most)
+        block = HeaderBlock(fields, size > memory.limit or len(fields) > memory.most)
         if FAST and fields and fields[0][0] in _REQUEST and reader.is_printable and not block.is_oversized:
             memory._recognize(block, size)
         there = memory.learn(here, data, len(data), block, reader.table, size)
@@ -396,7 +396,7 @@ class ReadyBlock:
 
     __slots__ = ("block", "fields", "lexicon", "word", "write")
 
-    def __init__(self, encoder: HeaderEncoder, fields: Fields, *, before_data: bool) -> None:
+    def __init__(self, encoder: HeaderEncoder, fields: Fields, before_data: bool) -> None:
         before = encoder.lexicon
         self.block = block = encoder.encode(fields)
         self.fields = fields

@@ -23,7 +23,6 @@ block than we need for a whole call. So we take only the RFC's tables from the l
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import chain
 from typing import TypeAlias
 
 from hpack.table import HeaderTable
@@ -107,7 +106,7 @@ class Reader:
         self.is_printable = False
         self._largest = largest
         self._entries = [*_STATIC, *table.entries]
-        self._used = sum([len(name) + len(value) + _OVERHEAD for name, value in table.entries])
+        self._used = list_size(table.entries)
         self._long: dict[bytes, str] = {}  # recent long and printable strings, by their encoded form
         self._long_size = 0
 
@@ -137,14 +136,20 @@ class Reader:
                 if index == 0:
                     raise HpackFault("it has the index 0")
                 field = entries[index - 1]
-            elif first >= 0x40:  # a literal that enters the table (§6.2.1)
-                field, at = self._read_literal(block, at, 0x3F)
-                entries.insert(_STATIC_COUNT, field)
-                self._used += len(field[0]) + len(field[1]) + _OVERHEAD
-                self._evict(limit)
-                added += 1
-            elif first < 0x20:  # any other literal (§6.2.2, §6.2.3)
-                field, at = self._read_literal(block, at, 0x0F)
+            elif first < 0x20 or first >= 0x40:  # a literal (§6.2)
+                mask = 0x0F if first < 0x20 else 0x3F
+                if first & mask:
+                    index, at = _read_integer(block, at, mask)
+                    name = entries[index - 1][0]
+                else:
+                    name, at = self._read_string(block, at + 1)
+                value, at = self._read_string(block, at)
+                field = name, value
+                if first >= 0x40:  # it enters the table (§6.2.1)
+                    entries.insert(_STATIC_COUNT, field)
+                    self._used += len(name) + len(value) + _OVERHEAD
+                    self._evict(limit)
+                    added += 1
             else:  # a new limit (§6.3), at most twice and before the first field (§4.2)
                 limit, at = _read_integer(block, at, 0x1F)
                 updates += 1
@@ -170,16 +175,6 @@ class Reader:
         while self._used > limit:
             name, value = self._entries.pop()
             self._used -= len(name) + len(value) + _OVERHEAD
-
-    def _read_literal(self, block: bytes, at: int, mask: int) -> tuple[Field, int]:
-        """Return the literal field whose index begins in the bits `mask` of `block[at]`, and the position after it."""
-        if block[at] & mask:
-            index, at = _read_integer(block, at, mask)
-            name = self._entries[index - 1][0]
-        else:
-            name, at = self._read_string(block, at + 1)
-        value, at = self._read_string(block, at)
-        return (name, value), at
 
     def _read_string(self, block: bytes, at: int) -> tuple[str, int]:
         """Return the string that begins at `at`, and the position after it (§5.2)."""
@@ -311,8 +306,10 @@ class Writer:
             else:
                 parts.append(_NEVER_INDEXED[index])
             if not index:
-                parts += _SHORT_LENGTHS.get(len(name)) or _integer(0, 0x7F, len(name)), name
-            parts += _SHORT_LENGTHS.get(len(value)) or _integer(0, 0x7F, len(value)), value
+                parts.append(_SHORT_LENGTHS.get(len(name)) or _integer(0, 0x7F, len(name)))
+                parts.append(name)
+            parts.append(_SHORT_LENGTHS.get(len(value)) or _integer(0, 0x7F, len(value)))
+            parts.append(value)
         return parts
 
     def _enter(self, field: Field) -> bool:
@@ -355,4 +352,7 @@ _SHORT_LENGTHS = {length: _integer(0, 0x7F, length) for length in range(0x7F)}
 
 def list_size(fields: Fields) -> int:
     """Return the size of a header list, as SETTINGS_MAX_HEADER_LIST_SIZE counts it (RFC 9113 §6.5.2)."""
-    return sum(map(len, chain.from_iterable(fields))) + len(fields) * _OVERHEAD
+    size = len(fields) * _OVERHEAD
+    for name, value in fields:  # `sum` takes half as long again
+        size += len(name) + len(value)
+    return size

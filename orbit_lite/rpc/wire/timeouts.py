@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 
 from orbit_lite.errors import ParseError, quote
 
@@ -11,8 +10,7 @@ from orbit_lite.errors import ParseError, quote
 LONGEST = 10 * 365 * 86_400.0
 
 _PER_SECOND = {"n": 1_000_000_000, "u": 1_000_000, "m": 1_000, "S": 1}
-_SECONDS = {"M": 60, "H": 3600}
-_TIMEOUT = re.compile(r"([0-9]{1,8})([HMSmun])")
+_SECONDS = {"M": 60.0, "H": 3600.0}
 _MOST_DIGITS = 99_999_999
 #: For each number of digits: the step to which a number is rounded, so that four digits count.
 _STEPS = [10 ** max(0, digits - 4) for digits in range(10)]
@@ -38,7 +36,6 @@ def round_timeout(seconds: float) -> tuple[str, float, float]:
     """
     if not seconds > 0:
         raise ValueError(f"timeout of {seconds} s: nothing is left to wait for")
-    seconds = min(seconds, LONGEST)
     for unit, per_second in _PER_SECOND.items():
         if seconds * per_second > _MOST_DIGITS:
             continue
@@ -48,10 +45,9 @@ def round_timeout(seconds: float) -> tuple[str, float, float]:
         step = _STEPS[len(str(count))]
         count = -(-count // step) * step
         if count <= _MOST_DIGITS:
-            low = (count - step) / per_second
-            return f"{count}{unit}", min(seconds, low), max(seconds, count / per_second)
-    count = math.ceil(seconds / 60)
-    return f"{count}M", seconds, seconds
+            return f"{count}{unit}", (count - step) / per_second, count / per_second
+    seconds = min(seconds, LONGEST)  # the smaller units cannot exceed it
+    return f"{math.ceil(seconds / 60)}M", seconds, seconds
 
 
 def decode_timeout(text: str) -> float:
@@ -59,9 +55,8 @@ def decode_timeout(text: str) -> float:
 
     Raises ParseError unless the text is one to eight ASCII digits and one unit letter.
     """
-    match = _TIMEOUT.fullmatch(text)
-    if match is None:
+    digits, unit = text[:-1], text[-1:]
+    if not (len(digits) <= 8 and digits.isascii() and digits.isdigit() and (unit in _PER_SECOND or unit in _SECONDS)):
         raise ParseError(f"grpc-timeout {quote(text)!r}: must be one to eight digits and a unit of H, M, S, m, u, n")
-    count, unit = int(match[1]), match[2]
-    seconds = count * _SECONDS[unit] if unit in _SECONDS else count / _PER_SECOND[unit]
-    return min(float(seconds), LONGEST)
+    count = int(digits)
+    return min(count * _SECONDS[unit], LONGEST) if unit in _SECONDS else count / _PER_SECOND[unit]

@@ -13,7 +13,7 @@ next. In three cases they stay entered instead:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any
 
@@ -75,11 +75,11 @@ class CallScope:
             self.fail_span(error)
             raise
 
-    async def exit(self, error: BaseException | None) -> bool:
+    def exit(self, error: BaseException | None) -> Awaitable[bool]:
         """Exit the interceptors. Return whether one of them suppresses the error."""
         self.owner = None  # breaks the cycle through a failed task's error
         self._call = None
-        return self._entered is not None and await self._exit_interceptors(error)
+        return self._exit_interceptors(error)
 
     # ---------------------------------------------------------------- retries
 
