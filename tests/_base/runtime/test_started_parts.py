@@ -52,6 +52,15 @@ def test_a_part_serves_and_stops_after_chroot(part, tmp_path):
     assert "unable to open" not in log
 
 
+@pytest.mark.parametrize(
+    "arguments", ["'localhost', 1", "'127.0.0.1', 1, ssl=True", "'127.0.0.1', 1, proxy='localhost:2'"]
+)
+def test_a_new_channel_has_what_python_needs_for_host_names(arguments):
+    program = f"import sys; from orbit_lite.rpc import Channel; Channel({arguments}); print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert {"concurrent.futures.thread", "encodings.idna"} <= set(loaded)
+
+
 async def test_an_error_while_accepting_a_connection_is_logged(monkeypatch, caplog):
     def fail(*_, **__):
         raise MemoryError("no room for a connection")
