@@ -619,6 +619,24 @@ def test_a_call_can_interrupt_a_stream_at_any_line(port, method):
     assert answers[-1] == " ".join("abcdefghijkl" if method == "join" else map(str, range(12)))
 
 
+def test_an_upload_keeps_no_request_that_it_has_encoded(channel):
+    made, kept = [], []
+
+    def large():
+        request = StringValue("x" * 600_000)
+        made.append(weakref.ref(request))
+        return request
+
+    def requests():
+        for _ in range(4):
+            yield large()
+            gc.collect()
+            kept.append(made[-1]() is not None)
+
+    channel.stub(EchoStub).join(requests())
+    assert kept[1:] == [False] * 3  # the first may come before the call has told its encoder
+
+
 @pytest.mark.parametrize("method", ["join", "chat"])
 def test_a_request_that_cannot_be_encoded_fails_its_upload(channel, method):
     with pytest.raises(OrbitError, match=r"StringValue|EncodeError"):
