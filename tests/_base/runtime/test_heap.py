@@ -11,7 +11,7 @@ on_glibc = pytest.mark.skipif(
     platform.libc_ver()[0] != "glibc" or sys.implementation.name != "cpython", reason="only glibc has that threshold"
 )
 
-#: Prints the KB that stay resident after three copies of 4 MB were freed.
+#: Prints the KB that stay resident after some copies of 4 MB were freed.
 PROGRAM = """
 import sys
 from orbit_lite._base.runtime.heap import keep_freed_memory
@@ -21,9 +21,9 @@ def resident():
         return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS"))
 
 before = resident()
-keep_freed_memory(int(sys.argv[1]))
+keep_freed_memory(int(sys.argv[1]), is_sent="sent" in sys.argv)
 for _ in range(2):
-    copies = [b"x" * (4 << 20) for _ in range(3)]
+    copies = [b"x" * (4 << 20) for _ in range(int(sys.argv[2]))]
     del copies
 print(resident() - before)
 """
@@ -36,8 +36,15 @@ print(resident() - before)
     ids=["large messages", "smaller messages", "turned off"],
 )
 def test_freed_memory_is_kept_as_far_as_the_messages_need_it(size, variables, is_kept):
-    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(size)], env=os.environ | variables)
+    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(size), "3"], env=os.environ | variables)
     assert (int(kept) > 8000) is is_kept
+
+
+@on_glibc
+@pytest.mark.parametrize(("way", "copies", "is_kept"), [("received", 4, True), ("sent", 2, True), ("sent", 4, False)])
+def test_a_sender_keeps_less_than_a_receiver(way, copies, is_kept):
+    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(4 << 20), str(copies), way])
+    assert (int(kept) > 6000) is is_kept
 
 
 @pytest.mark.pypy
