@@ -11,7 +11,7 @@ from orbit_lite._base.runtime.futures import Batched
 from orbit_lite.actors.model.limits import change_problem
 from orbit_lite.actors.store.answers import Failure, failure_in
 from orbit_lite.actors.store.entry import WITH_RELEASES, write_commit
-from orbit_lite.actors.wire.records import PACKED, UNWRITABLE, pack_change
+from orbit_lite.actors.wire.records import UNWRITABLE, pack_change
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.records import UNCLAIMED, Change, ChangeSet, delivery_of
@@ -157,7 +157,7 @@ class Commit:
             spaces[name] = SpaceChange(rows, first.is_cleared, max(first.floor, change.floor), header)
         return spaces
 
-    def encode(self, room: int, is_packed: bool) -> bytes:
+    def encode(self, room: int) -> bytes:
         """Return the commit's bytes for a log entry. No further change can be merged into it afterwards.
 
         A commit also saves the results of its calls, so that a repeated call can get the same result. If the commit is
@@ -167,13 +167,13 @@ class Commit:
             SerializationError: The changes cannot be encoded, the state in a commit of one actor is larger than `room`,
                 or the changed rows exceed their size limits.
         """
-        if not self.data or (not self.parts and self.data.startswith(PACKED) != is_packed):
+        if not self.data:
             if self.version >= 3 and not self._size:  # merged changes are checked already
                 for change in self.changes:
                     _check(change)
-            data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)
-            if len(data) > room + _HEADERS * is_packed and self._shorten(room):
-                data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)
+            data = write_commit(self.set, self.changes, self.actors)
+            if len(data) > room + _HEADERS and self._shorten(room):
+                data = write_commit(self.set, self.changes, self.actors)
             self.data = data
         return self.data
 

@@ -1,7 +1,8 @@
 """Encodes and decodes the log entries that change actors' records (the entries of the state machine "actors").
 
 From version 4 on, an entry and its commits use the same packed binary format as their changes; see
-`actors.wire.records`. Versions 1 to 3 are the protobuf message `lite.RecordsEntry`. The rules only ever see an `Entry`.
+`actors.wire.records`. Versions 1 to 3 are the protobuf message `lite.RecordsEntry`, which no journal writes any
+more. The rules only ever see an `Entry`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,6 @@ from orbit_lite.actors.wire.records import (
     UNREADABLE,
     UNWRITABLE,
     Read,
-    change_to_proto,
     check_fields,
     named,
     pack_change,
@@ -112,28 +112,14 @@ class Draft:
         self.releases: list[bytes] = []
         self.part: tuple[int, bytes] = 0, b""
 
-    def write(self, journal: str, number: int, now_ms: int, *, is_packed: bool) -> bytes:
-        """Encode the collected items as one log entry, and return its bytes.
-
-        Args:
-            is_packed: Whether to use the packed binary format instead of protobuf. The collected commits must already
-                be encoded in the same format. Only the packed format can carry `homes` and `releases`, the requests
-                that place actors on nodes and remove them.
-        """
-        position, part = self.part
-        if is_packed:
-            if self.releases:
-                self.version = WITH_RELEASES
-            has_rest = self.claims or self.homes or self.releases or self.updates or self.aborts or part
-            first, name = _FIRST_BYTES[self.version >= WITH_RELEASES], journal.encode()
-            numbers = _ENTRY.pack(first, number, now_ms, self.version, len(name), len(self.commits), has_rest)
-            return b"".join([numbers, name, *self.commits, self._rest() if has_rest else b"", END])
-        old = lite.RecordsEntry(journal, number, now_ms, version=self.version if self.version > 1 else 0)
-        old.claims, old.aborts = list(map(bytes.decode, self.claims)), list(map(bytes.decode, self.aborts))
-        old.updates = list(map(lite.RecordedCallUpdate.FromString, self.updates))
-        if part:
-            old.part = lite.RecordsPart(position, part)
-        return b"".join([bytes(old), *self.commits])  # concatenating messages merges them
+    def write(self, journal: str, number: int, now_ms: int) -> bytes:
+        """Encode the collected items as one log entry, and return its bytes."""
+        if self.releases:
+            self.version = WITH_RELEASES
+        has_rest = self.claims or self.homes or self.releases or self.updates or self.aborts or self.part[1]
+        first, name = _FIRST_BYTES[self.version >= WITH_RELEASES], journal.encode()
+        numbers = _ENTRY.pack(first, number, now_ms, self.version, len(name), len(self.commits), has_rest)
+        return b"".join([numbers, name, *self.commits, self._rest() if has_rest else b"", END])
 
     def _rest(self) -> bytes:
         position, part = self.part
@@ -209,7 +195,7 @@ def may_have_homes(data: bytes) -> bool:
     return data.startswith(_FIRST_BYTES) and bool(_ENTRY.unpack_from(data)[-1])
 
 
-def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str], *, is_packed: bool) -> bytes:
+def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str]) -> bytes:
     """Encode a commit for a log entry.
 
     Args:
@@ -221,10 +207,6 @@ def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[st
     Raises:
         SerializationError: A change cannot be encoded.
     """
-    if not is_packed:
-        old = lite.RecordsCommit(list(map(change_to_proto, changes, actors)), told.transaction, told.result, told.begun)
-        old.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
-        return bytes(lite.RecordsEntry(commits=[old]))
     try:
         has_about = told.transaction or told.nested or told.result or told.begun
         packed = _COMMIT.pack(PACKED, len(changes), has_about) + b"".join(map(pack_change, changes, actors))
@@ -239,13 +221,12 @@ def _pack_about(transaction: str, result: str, begun: int, nested: Sequence[Nest
     return b"".join(pieces + [_pack_about(inner.id, inner.result, inner.begun, ()) for inner in nested])
 
 
-def name_parts(count: int, *, is_packed: bool) -> bytes:
+def name_parts(count: int) -> bytes:
     """Encode the final item of a commit that was too large for one log entry, and was sent in `count` parts.
 
     The item is a commit without changes of its own. It tells the store to join those parts, and to apply the result.
     """
-    old = lite.RecordsEntry(commits=[lite.RecordsCommit(parts=count)])
-    return _COMMIT.pack(PACKED, 0, True) + _ABOUT.pack(0, 0, 0, 0, count) if is_packed else bytes(old)
+    return _COMMIT.pack(PACKED, 0, True) + _ABOUT.pack(0, 0, 0, 0, count)
 
 
 def read_commit(data: bytes) -> StoredCommit:

@@ -166,9 +166,9 @@ class ReplicatedDirectory:
         self.machine = machine
         self._log = log
         self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
-        #: Puts a `Place` into an entry that it shares with others and with claims, if it can; see `Journal._place`.
-        self.carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any] | None] | None = None
-        #: The same for a `Release`.
+        #: Puts a `Place` into an entry that it shares with others and with claims; see `Journal._place`.
+        self.carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any]] | None = None
+        #: The same for a `Release`. It returns None if it cannot.
         self._carry_release: Callable[[AddressableReference, NodeId, int], asyncio.Future[Any] | None] = lambda *_: None
         # While the node has its lease, a majority answers, and a shared entry is late only because others are ahead.
         self._deadlines = Deadlines(reprieve=lambda: 0.0 if self.permit() is None else _LOOK_AGAIN)
@@ -600,7 +600,7 @@ class ReplicatedDirectory:
             entry = self.carry(reference, home)
         except OrbitError:
             return None
-        return self.known_home(reference) if entry is None or await self._is_applied(entry, reference) else None
+        return self.known_home(reference) if await self._is_applied(entry, reference) else None
 
     async def _is_applied(self, entry: asyncio.Future[Any], reference: AddressableReference) -> bool:
         """Wait until the log entry that places or releases the actor is applied, and return True.

@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections import defaultdict
-from contextlib import closing
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import pairwise
@@ -14,11 +13,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import ActorContext, OrbitNode, Queue, actor, workflow
 from orbit_lite.actors.scheduled.plans import Plan, has_fired, with_fired
-from orbit_lite.actors.store.entry import read_entry
-from orbit_lite.actors.store.journal import Journal
-from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
-from orbit_proto.orbit import lite
 
 pytestmark = pytest.mark.real_loop
 
@@ -328,22 +323,6 @@ def test_old_ranges_are_joined_and_never_forgotten():
     assert len(fired) == 32
     assert all(has_fired(fired, start) for start in range(0, 1000, 10))
     assert not has_fired(fired, 985)
-
-
-async def test_an_entry_that_earlier_releases_may_read_has_no_plan():
-    sent = []
-
-    class SharedLog:
-        async def propose(self, machine, data, **_):
-            sent.append(data)
-            return records.apply(len(sent), data)
-
-    with closing(RecordsMachine()) as records:
-        journal = Journal(SharedLog(), records, name="a", clock=lambda: 0, now=lambda: 0)
-        await journal.update(lite.RecordedCallUpdate(1, 2, next_ms=3, plan_due_ms=3, plan_ms=3, fired_ms=[0, 3]))
-        await journal.close()
-    [update] = read_entry(sent[0]).updates
-    assert bytes(update) == bytes(lite.RecordedCallUpdate(1, 2, next_ms=3))
 
 
 @pytest.mark.slow

@@ -14,13 +14,13 @@ from orbit_lite.model.records import Change, ChangeSet
 def commit(read):
     return Commit(ChangeSet((Change(AddressableReference.of("Counter", 1), 1, read, read + 1, b"{}"),)), None)
 
-commit(0).encode(1000, True)
+commit(0).encode(1000)
 commits = [commit(0) for _ in range(20_000)]
 for one in commits:
     assert one.take(commit(1), 1000)
 before = pypyjit.get_stats_snapshot().counters["ABORT_BAD_LOOP"]
 for one in commits:
-    one.encode(1000, True)
+    one.encode(1000)
 print(pypyjit.get_stats_snapshot().counters["ABORT_BAD_LOOP"] - before)
 """
 

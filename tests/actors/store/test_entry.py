@@ -1,6 +1,5 @@
-"""Packed entries say what those of protobuf do, and a journal changes to them when its log allows it."""
+"""Packed entries say what those of protobuf do, and a journal writes them without asking the members."""
 
-import asyncio
 from contextlib import closing
 from dataclasses import replace
 from unittest.mock import patch
@@ -11,18 +10,19 @@ from hypothesis import strategies as st
 
 from orbit_lite.actors.model.limits import extent_of, transaction_problem
 from orbit_lite.actors.store.commit import Commit
-from orbit_lite.actors.store.entry import Draft, read_commit, read_entry, write_commit
+from orbit_lite.actors.store.entry import Draft, name_parts, read_commit, read_entry, write_commit
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.wire.participation import TransactedResultConverter
-from orbit_lite.actors.wire.records import PACKED
+from orbit_lite.actors.wire.records import PACKED, change_to_proto
 from orbit_lite.errors import OrbitError, ParseError, SerializationError
 from orbit_lite.model import AddressableReference, LaterCall, NodeId
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.participation import Held, Tentative
 from orbit_lite.model.records import Change, ChangeSet, NestedTransaction
 from orbit_lite.model.rows import IndexKey, SpaceChange
-from orbit_lite.raft import MachineMissing
+from orbit_lite.model.stops import OLD_STOP, Stop
+from orbit_lite.raft import NotLeader
 from orbit_lite.testing import virtual_time
 from orbit_proto.orbit import lite
 
@@ -50,8 +50,15 @@ COMMIT = st.builds(ChangeSet, few(CHANGE), TEXT, TEXT, NUMBER, few(st.builds(Nes
 UPDATE = st.tuples(NUMBER, NUMBER, st.booleans()).map(lambda fields: lite.RecordedCallUpdate(*fields))
 
 
-def written(told, is_packed=True):
-    return write_commit(told, told.changes, [actor_to_text(one.actor) for one in told.changes], is_packed=is_packed)
+def written(told):
+    return write_commit(told, told.changes, [actor_to_text(one.actor) for one in told.changes])
+
+
+def in_protobuf(told):
+    """Return the commit as logs of releases up to 0.15.0 may hold it."""
+    changes = [change_to_proto(one, actor_to_text(one.actor)) for one in told.changes]
+    nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
+    return lite.RecordsCommit(changes, told.transaction, told.result, told.begun, nested=nested)
 
 
 @given(
@@ -63,20 +70,21 @@ def written(told, is_packed=True):
 )
 def test_both_forms_give_the_rules_the_same_entry(commits, questions, part, version, number):
     claims, aborts, updates = questions
-
-    def entry(is_packed):
-        draft = Draft()
-        draft.commits, draft.part, draft.version = [written(one, is_packed) for one in commits], part, version
-        draft.claims, draft.aborts = list(map(str.encode, claims)), list(map(str.encode, aborts))
-        draft.updates = list(map(bytes, updates))
-        return read_entry(draft.write("nö/1", number, 7, is_packed=is_packed))
-
-    assert entry(True) == entry(False)
+    draft = Draft()
+    draft.commits, draft.part, draft.version = list(map(written, commits)), part, version
+    draft.claims, draft.aborts = list(map(str.encode, claims)), list(map(str.encode, aborts))
+    draft.updates = list(map(bytes, updates))
+    old = lite.RecordsEntry("nö/1", number, 7, list(map(in_protobuf, commits)), version=version if version > 1 else 0)
+    old.claims, old.aborts, old.updates = list(claims), list(aborts), list(updates)
+    if part[1]:
+        old.part = lite.RecordsPart(*part)
+    assert read_entry(draft.write("nö/1", number, 7)) == read_entry(bytes(old))
 
 
 @given(CHANGE, CHANGE, st.booleans())
 def test_changes_come_back_as_they_were(one, other, is_packed):
-    commit = read_commit(written(ChangeSet([one, other]), is_packed))
+    told = ChangeSet([one, other])
+    commit = read_commit(written(told) if is_packed else bytes(lite.RecordsEntry(commits=[in_protobuf(told)])))
     assert commit.changes == [one, other]
 
 
@@ -98,7 +106,7 @@ def test_a_value_that_would_stop_the_members_is_not_written(wrong):
 def test_an_entry_that_is_cut_off_or_newer_is_refused():
     draft = Draft()
     draft.commits = [written(ChangeSet([PLAIN]))]
-    data = draft.write("n", 1, 0, is_packed=True)
+    data = draft.write("n", 1, 0)
     for wrong in [data + b"x", *(data[:end] for end in range(1, len(data)))]:
         with pytest.raises(ParseError, match="cannot be read"):
             read_entry(wrong)
@@ -108,47 +116,49 @@ def test_an_entry_that_is_cut_off_or_newer_is_refused():
         lite.RecordsEntry.FromString(data)
 
 
-class UpgradedLog(LoneLog):
-    """Takes a second for an entry. Its members read version 4 from the fifth entry on."""
+class LogWithAbsentMember(LoneLog):
+    """Never confirms a version, as when a member is down."""
 
     _is_private = False
 
     def __init__(self, machine):
         super().__init__(machine)
-        self.are_packed = []
+        self.first_bytes = set()
 
     async def propose(self, machine, data, *, version=1, timeout=None):
-        if version >= 4 and len(self.are_packed) < 5:
-            raise MachineMissing("n2 is old")
-        if data:
-            assert len(data) <= 1_000
-            self.are_packed.append(data.startswith(PACKED))
-        await asyncio.sleep(1)
+        if version > 1:
+            raise NotLeader("n2 did not answer")
+        self.first_bytes.add(data[:1])
         return await super().propose(machine, data)
 
 
 @virtual_time
-async def test_a_journal_begins_to_pack_between_the_parts_of_a_commit():
+async def test_a_journal_saves_changes_and_stops_in_version_4_while_a_member_is_down():
     with closing(RecordsMachine()) as machine:
-        log = UpgradedLog(machine)
-        journal = Journal(log, machine, name="n", clock=lambda: 0, max_bytes=1_000, may_pack=True)
+        log = LogWithAbsentMember(machine)
+        journal = Journal(log, machine, name="n", clock=lambda: 0)
         epoch = (await journal.claim(ALICE)).epoch
-        await journal.commit(ChangeSet([Change(ALICE, epoch, 0, 1, b"x" * 9_000)], "t"))
-        assert (await journal.claim(ALICE)).state == b"x" * 9_000
-        assert log.are_packed[:5] + log.are_packed[-5:] == [False] * 5 + [True] * 5
+        later = LaterCall("call", ALICE, "pay", "[]", 5, "")
+        await journal.commit(ChangeSet([Change(ALICE, epoch, 0, 1, b"x", later=(later,))]))
+        [(due, number, _)] = await journal.calls_after((0, 0), 1)
+        await journal.save_stop(number, due, Stop(OLD_STOP))
+        assert await journal.stop_of(number, due, is_fresh=True) == Stop(OLD_STOP)
+        assert (await journal.claim(ALICE)).state == b"x"
+        assert log.first_bytes == {PACKED}
         await journal.close()
 
 
-@virtual_time
-async def test_a_commit_that_found_no_room_in_an_old_entry_is_packed_for_the_next():
+def test_parts_in_protobuf_are_applied_by_a_packed_entry():
     with closing(RecordsMachine()) as machine:
-        log = UpgradedLog(machine)
-        journal = Journal(log, machine, name="n", clock=lambda: 0, max_bytes=1_000, may_pack=True)
-        epoch = (await journal.claim(ALICE)).epoch
-        changes = [Change(ALICE, epoch, read, read + 1, b"x" * 600) for read in range(15)]
-        await asyncio.gather(*(journal.commit(ChangeSet([one], f"t{one.read}")) for one in changes))
-        assert ((await journal.claim(ALICE)).version, log.are_packed[-2]) == (15, True)
-        await journal.close()
+        machine.apply(1, bytes(lite.RecordsEntry("n", 1, claims=[actor_to_text(ALICE)])))
+        data = bytes(lite.RecordsEntry(commits=[in_protobuf(ChangeSet([PLAIN]))]))
+        for position, part in enumerate([data[:9], data[9:]]):
+            entry = lite.RecordsEntry("n", position + 2, version=2, part=lite.RecordsPart(position, part))
+            machine.apply(position + 2, bytes(entry))
+        draft = Draft()
+        draft.commits, draft.version = [name_parts(2)], 2
+        machine.apply(4, draft.write("n", 4, 0))
+        assert machine.life(actor_to_text(ALICE), 1).state == PLAIN.state
 
 
 @given(CHANGE)
@@ -156,7 +166,7 @@ def test_a_coordinator_checks_and_writes_a_change_without_reading_it(change):
     def commit(one):
         told = ChangeSet([one], "t", "1")
         try:
-            return extent_of(one), transaction_problem(told), Commit(told, None).encode(1 << 20, True)
+            return extent_of(one), transaction_problem(told), Commit(told, None).encode(1 << 20)
         except SerializationError as error:
             return error.message
 

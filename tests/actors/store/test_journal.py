@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.actors.store import journal as journal_module
-from orbit_lite.actors.store.entry import read_entry
+from orbit_lite.actors.store.entry import FIRST_PACKED, Entry, read_entry
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.store.retention import SPAN_MS
@@ -210,14 +210,16 @@ class MixedLog(LoneLog):
     def __init__(self, machine: RecordsMachine) -> None:
         super().__init__(machine)
         self.answer: asyncio.Future[bytes] = asyncio.Future()
-        self.entries: list[lite.RecordsEntry] = []
+        self.entries: list[Entry] = []
         self.asked: list[int] = []
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        if version >= FIRST_PACKED:
+            raise MachineMissing("n2 is down")
         if version > 1:
             self.asked.append(version)
             return await self.answer
-        self.entries.append(lite.RecordsEntry.FromString(data))
+        self.entries.append(read_entry(data))
         return await super().propose(machine, data)
 
 
@@ -252,7 +254,8 @@ async def test_only_a_commit_of_a_newer_version_depends_on_the_members(is_upgrad
         with pytest.raises(CommitRefused, match=r"has version 1|needs a newer release"):
             await following
     assert log.asked == [version]
-    assert {entry.version for entry in log.entries} == ({0, version} if is_upgraded else {0})
+    assert {entry.version for entry in log.entries} == ({1, version} if is_upgraded else {1})
+    await journal.close()
 
 
 @pytest.mark.parametrize("place", ["entry", "part", "move", "update", "commit", "nested", "change", "call", "space"])

@@ -28,7 +28,7 @@ class Counter:
 async def test_homes_share_the_entry_of_their_claims_and_reach_a_member_whose_records_are_ahead(tmp_path):
     async with OrbitNode(port=0, bind="127.0.0.1", data_dir=tmp_path, new_cluster=True, actors=[Counter]) as node:
         await node.actor(Counter, "first").add()
-        await node._wiring.records._packing
+        await node._wiring.records._probing
         before = node.consensus.applied_index
         await asyncio.gather(*(node.actor(Counter, key).add() for key in range(5)))
         homes, store = dict(node._wiring.raft.directory.actors), node.consensus.store
@@ -54,7 +54,7 @@ async def test_releases_share_an_entry_once_all_members_read_that(tmp_path):
     place = {"port": 0, "bind": "127.0.0.1", "data_dir": tmp_path, "new_cluster": True}
     async with OrbitNode(actors=[Counter], **place) as node:
         await asyncio.gather(*(node.actor(Counter, key).add() for key in range(6)))
-        await node._wiring.records._packing
+        await node._wiring.records._probing
         before = node.consensus.applied_index
         assert await node.actors.move((await node.actors.references("Counter"))[1:]) == 5
         homes = dict(node._wiring.raft.directory.actors)
