@@ -30,6 +30,8 @@ from releases import EARLIER, RELEASES
 LAST = RELEASES[-1]
 #: Tags of members that the last release lacks. It keeps any tag, and ignores these.
 NEW_TAGS = ()
+#: Tags that the last release writes only for its predecessors, and never reads.
+DROPPED_TAGS = ("orbit-lite.ids", "orbit-lite.receipts")
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written
@@ -38,9 +40,8 @@ ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored fo
 def shape(value):
     """Return a JSON value without its content: the names of fields, and the types."""
     if isinstance(value, dict):
-        return {
-            name: field if name == "format" else shape(field) for name, field in value.items() if name not in NEW_TAGS
-        }
+        compared = {name: field for name, field in value.items() if name not in NEW_TAGS + DROPPED_TAGS}
+        return {name: field if name == "format" else shape(field) for name, field in compared.items()}
     if isinstance(value, list):
         return sorted({json.dumps(shape(item), sort_keys=True) for item in value})
     return type(value).__name__
