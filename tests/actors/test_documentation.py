@@ -27,5 +27,5 @@ def test_the_defaults_in_the_text_are_those_of_the_code(name: str, shown: str) -
     number, _, unit = shown.replace(",", "").partition(" ")
     factor = {"": 1, "s": 1, "minutes": 60}[unit]
     assert getattr(ActorConfig(), name) == int(number) * factor
-    text = DOCUMENT.replace("\n", " ")
+    text = DOCUMENT.replace("\n", " ").replace("`ActorConfig.", "`")
     assert re.search(rf"`{name}`[^`]*?{shown}|{shown}[^`]*?`{name}`", text), f"{name} is not given as {shown}"
