@@ -91,6 +91,11 @@ def containers(value):
         yield from containers(item)
 
 
+def holds_bytes(message, name):
+    declared = message._betterproto.meta_by_field_name[name]
+    return "bytes" in (declared.proto_type, declared.wraps)
+
+
 def spoil(value, draw):
     """Change one place of a message or a JSON value, and return the whole."""
     target = draw.choice([*containers(value)] or [None])
@@ -119,7 +124,9 @@ def spoil(value, draw):
             if draw.random() < 0.05:
                 vars(target)["_unknown_fields"] = draw.choice([b"\x08\x01", b"\xa2\x06\x01a", b"\xaa\x06\x01\xff"])
             elif draw.random() < 0.9:
-                setattr(target, name, odd_value(draw, before))
+                odd = odd_value(draw, before)
+                if not (isinstance(odd, np.ndarray) and holds_bytes(target, name)):  # 0.9.0 refused such a buffer
+                    setattr(target, name, odd)
             break
     return value
 

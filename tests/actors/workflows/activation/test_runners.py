@@ -65,7 +65,7 @@ class Cluster(MemoryCluster):
             await asyncio.sleep(0.1)
 
     async def work(self, seconds: float = 60) -> str:
-        self.runners.append(self._cluster._running())
+        self.runners += [member for member in self._cluster.members if member.process is asyncio.get_running_loop()]
         self.events.append("begins")
         try:
             await asyncio.sleep(seconds)
