@@ -19,7 +19,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from orbit_lite.actors.model.limits import LARGEST_TRANSACTION
 from orbit_lite.actors.store.dump import Snapshot
 from orbit_lite.actors.store.entry import Entry, may_have_homes, read_entry
-from orbit_lite.actors.store.layers import Recent, Result, StoredCall
+from orbit_lite.actors.store.layers import Recent, StoredCall
 from orbit_lite.actors.store.ports import Counts
 from orbit_lite.actors.store.reading import answer
 from orbit_lite.actors.store.rules import RecordsState
@@ -291,23 +291,12 @@ class RecordsMachine:
         """
         return self.ask(lambda state: state.life(actor, epoch))
 
-    def result(self, call: str, actor: str = "") -> Result | None:
-        """Return the saved result of an actor's call, or of a transaction if `actor` is empty.
-
-        Return None if there is no such result, or if it has expired. Raises the same errors as `apply`.
-        """
-        return self.ask(lambda state: state.result(call, actor))
-
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
         """Return the scheduled calls to try next, earliest first. Raises the same errors as `apply`.
 
         `RecordsState.due` describes the arguments.
         """
         return self.ask(lambda state: state.due(limit, skip, until_ms))
-
-    def calls_of(self, actor: str) -> list[lite.RecordedCall]:
-        """Return an actor's scheduled calls, sorted by their number (their id). Raises the same errors as `apply`."""
-        return self.ask(lambda state: state.calls_of(actor))
 
     def _write_soon(self) -> None:
         """Start writing the recent changes from memory to the SQLite tables. The caller must hold the lock.

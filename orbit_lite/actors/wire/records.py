@@ -8,7 +8,7 @@ releases read and write the message `lite.RecordChange` instead.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from io import BytesIO
@@ -155,11 +155,6 @@ def _unpack_space(read: Read) -> tuple[str, SpaceChange]:
     return name, SpaceChange(rows, is_cleared, floor, header)
 
 
-def _flat(answers: Mapping[str, str]) -> list[str]:
-    """Flatten results by call id into one list, in which each call id is followed by its result."""
-    return [text for answer in answers.items() for text in answer]
-
-
 def _paired(answers: Sequence[str]) -> dict[str, str]:
     return dict(zip(answers[::2], answers[1::2], strict=True))
 
@@ -171,10 +166,10 @@ def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
         actor: the name of the changed actor, such as `Account:s:alice`.
     """
     proto = lite.RecordChange(
-        actor, change.epoch, change.read, change.version, change.state, answers=_flat(change.answers)
+        actor, change.epoch, change.read, change.version, change.state, answers=[*chain(*change.answers.items())]
     )
     if change.repeated:
-        proto.repeated = _flat(change.repeated)
+        proto.repeated = [*chain(*change.repeated.items())]
     if change.later:
         proto.later = [call_to_proto(call) for call in change.later]
     if change.cancelled:

@@ -251,7 +251,9 @@ def transaction(since: int, name: str = "t", number: int = 0) -> TransactionCont
 
 
 def call_of(holder: TransactionContext) -> ActorCall:
-    return ActorCall(None, reference(), "method", transaction=holder)
+    made = ActorCall(None, reference(), "method")
+    made.transaction = holder
+    return made
 
 
 def test_a_locked_actor_runs_only_calls_of_its_transaction() -> None:

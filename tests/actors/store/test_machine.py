@@ -208,7 +208,7 @@ def test_callers_can_name_their_calls_as_they_like(call: str) -> None:
     machine.apply(1, claim(1, ACTORS[0]))
     commit = lite.RecordsCommit([lite.RecordChange(ACTORS[0], 1, 0, 1, b"", answers=[call, "7"])])
     machine.apply(2, bytes(lite.RecordsEntry("n1/1", 2, 1, [commit])))
-    assert machine.result(call, ACTORS[0]) == (0, 2, "7")
+    assert machine.state.result(call, ACTORS[0]) == (0, 2, "7")
     machine.close()
 
 
@@ -256,7 +256,7 @@ def test_a_life_gets_the_latest_answers_to_repeated_calls_and_the_records_keep_a
     life = machine.life(ACTORS[0], 1)
     assert life is not None
     assert life.repeated == {"c-2": "2", "c-3": "3", "c-4": "4"}
-    assert machine.result("c-0", ACTORS[0]) == (0, 2, "0")
+    assert machine.state.result("c-0", ACTORS[0]) == (0, 2, "0")
     assert machine.life(ACTORS[0], 2) is None
     machine.close()
 
@@ -316,7 +316,7 @@ def test_no_question_runs_while_the_tables_close(tmp_path, monkeypatch):
     close_tables, questions = machine._tables.close, []
 
     def close_beside_a_question():
-        questions.append(thread.submit(machine.calls_of, ACTORS[0]))
+        questions.append(thread.submit(machine.ask, lambda state: state.calls_of(ACTORS[0])))
         wait(questions, timeout=0.2)
         close_tables()
 
