@@ -119,9 +119,8 @@ class ActorSystem(Dispatcher):
         registry: the types hosted here. More may be registered at any time.
         invoker: calls other nodes.
         directory: says where each actor lives.
-        records: the store for the state of durable actors. With None, this node hosts no durable actors, and runs no
-            transactions.
-        coordinators: reaches the transactions of other nodes; None if there are no other nodes.
+        records: the store for the state of durable actors.
+        coordinators: reaches the transactions of other nodes.
         config: the settings.
         backoff: the pauses between the attempts of a call to another node; None for no retries.
         idempotent: the methods, as `/Type/method`, that are retried even if they may have run.
@@ -137,8 +136,8 @@ class ActorSystem(Dispatcher):
         registry: ActorRegistry,
         invoker: OtherNodes,
         directory: Homes,
-        records: Records | None = None,
-        coordinators: OtherCoordinators | None = None,
+        records: Records,
+        coordinators: OtherCoordinators,
         config: ActorConfig | None = None,
         backoff: Backoff | None = FAILOVER,
         idempotent: Container[str] = (),
@@ -151,17 +150,15 @@ class ActorSystem(Dispatcher):
         in_flight = InFlight(config.call_memory_bytes)
         lister = RunLister(tasks.spawn)
         queries = Queries(records, catalog.indexes, {FindRuns: lister.find})
-        transactions = None
-        if records is not None:
-            transactions = Transactions(
-                node_id,
-                records,
-                coordinators,
-                owner=self,
-                call=self._call_in_transaction,
-                spawn=tasks.spawn,
-                after_commit=partial(waits_for, self),
-            )
+        transactions = Transactions(
+            node_id,
+            records,
+            coordinators,
+            owner=self,
+            call=self._call_in_transaction,
+            spawn=tasks.spawn,
+            after_commit=partial(waits_for, self),
+        )
         # The lambdas below name parts that do not exist yet.
         deadlocks: RunDeadlockDetector = RunDeadlockDetector(
             node_id,
@@ -191,8 +188,8 @@ class ActorSystem(Dispatcher):
             guards=GUARDS,
             index_keys=queries.keys_of,
             on_wait=deadlocks.watch,
-            on_lock=None if transactions is None else transactions.locks.add,
-            is_locked=None if transactions is None else transactions.locks.has,
+            on_lock=transactions.locks.add,
+            is_locked=transactions.locks.has,
             on_gone=lambda cell: self._population.forget(cell),  # noqa: PLW0108
             must_stay=self._workflows.engine.effects.has,
             wait_for_strangers=lambda *place: self._workflows.load().wait_for_strangers(*place),
@@ -474,8 +471,7 @@ class ActorSystem(Dispatcher):
         self._workflows.engine.effects.close()
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
         self._workflows.engine.runners.close()
-        if self._transactions is not None:
-            self._transactions.cut_off()
+        self.transactions.cut_off()
         deadline = self._loop.time() + self.config.deactivation_timeout
         if cut:
             _log.warning("%d actor calls cut off after a drain of %g s", cut, timeout)
@@ -487,8 +483,7 @@ class ActorSystem(Dispatcher):
             _log.error("%s was cut off and does not end", stuck)
         self._in_flight.close()
         self.deadlocks.close()
-        if self._transactions is not None:
-            self._transactions.locks.close()
+        self.transactions.locks.close()
         finished = self._in_flight.ended - before + len(self._in_flight) - cut
         streams = self._streams_cut
         self._streams_cut = 0
@@ -509,8 +504,7 @@ class ActorSystem(Dispatcher):
         if timeout > STREAM_GRACE:
             self._cut_streams()
             await self._in_flight.quiet(timeout - STREAM_GRACE)
-        if self._transactions is not None:
-            await self._transactions.quiet(deadline - self._loop.time())
+        await self.transactions.quiet(deadline - self._loop.time())
 
     def _cut_streams(self) -> None:
         for call in self._in_flight:
@@ -575,8 +569,7 @@ class ActorSystem(Dispatcher):
         yield from self._workflows.engine.telemetry.samples()
         if not split_shard(self.node_id)[1]:  # the samples of a node's shards are added up
             yield from self._queries.samples()
-        if self._transactions is not None:
-            yield from self._transactions.samples()
+        yield from self.transactions.samples()
 
     async def __aenter__(self) -> Self:
         await self.start()

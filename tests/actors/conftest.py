@@ -63,6 +63,9 @@ class NobodyElse:
     ) -> JsonText:
         raise NodeNotFound(str(node_id))
 
+    async def follow(self, node_id: NodeId, call_id: str, trail: object) -> None:
+        """Find no deadlock."""
+
 
 @dataclass
 class Row:
@@ -136,7 +139,12 @@ def make_system(*classes: type, **options: Any) -> ActorSystem:
     for cls in classes:
         registry.register(cls)
     directory = Everywhere(options.pop("hosts", None), options.pop("placement", None))
-    ports: dict[str, Any] = {"invoker": NobodyElse(), "directory": directory}
+    ports: dict[str, Any] = {
+        "invoker": NobodyElse(),
+        "directory": directory,
+        "records": MemoryRecords(),
+        "coordinators": NobodyElse(),
+    }
     return ActorSystem(ME, registry=registry, **(ports | options))
 
 

@@ -130,7 +130,12 @@ class Node(ActorAccess):
         directory: Any = Everywhere()
         invoker: Any = None
         self.actors = ActorSystem(
-            NodeId("n1"), registry=registry, invoker=invoker, directory=directory, records=self.journal
+            NodeId("n1"),
+            registry=registry,
+            invoker=invoker,
+            directory=directory,
+            records=self.journal,
+            coordinators=invoker,
         )
         self.resource = ActorResource(ALICE, self.actors, self.journal)
 

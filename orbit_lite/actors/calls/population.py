@@ -16,7 +16,7 @@ from orbit_lite._base.background import Tasks
 from orbit_lite.actors.call import ActorCall, Stage
 from orbit_lite.actors.calls.cell import Cell, Surroundings
 from orbit_lite.actors.definition import ActorDefinition
-from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
+from orbit_lite.errors import OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.identifiers import actor_caches
 from orbit_lite.model.records import delivery_of
@@ -82,8 +82,6 @@ class Population:
         permit = self._ownership.permit()
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self._ownership.refusal(reference)
-        if actor_type.state is not None and self.shared.records is None:
-            raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
         cell = self.cells[reference] = Cell(actor_type, reference, self.shared, epoch=epoch, permit=permit)
         self.by_type[reference.addressable_type] += 1
         self.is_busy.set()

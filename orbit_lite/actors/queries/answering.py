@@ -43,7 +43,7 @@ class Queries:
     """Answers the queries of one actor system, and runs the tasks that fill its indexes.
 
     Args:
-        records: the store of saved actors, or None if the node has none.
+        records: the store of saved actors.
         hosted: the indexes of each type that this node hosts; None for a type without a state. It may grow.
         readers: the functions that answer further kinds of requests, by the request's class.
 
@@ -55,7 +55,7 @@ class Queries:
     """
 
     def __init__(
-        self, records: Records | None, hosted: Mapping[str, Indexes | None], readers: Mapping[type[Asked], Reader]
+        self, records: Records, hosted: Mapping[str, Indexes | None], readers: Mapping[type[Asked], Reader]
     ) -> None:
         self._readers = readers
         self.forward: Callable[[Search | ListIndexes, float], Awaitable[Any]] | None = None
@@ -90,7 +90,7 @@ class Queries:
 
     def _filler(self, name: str) -> Filler | None:
         indexes = self._hosted.get(name)
-        if indexes and self._records and name not in self._fillers:
+        if indexes and name not in self._fillers:
             self._fillers[name] = Filler(self._records, name, indexes)
         return self._fillers.get(name)
 
@@ -127,13 +127,11 @@ class Queries:
         A query for a type that this node does not host is forwarded to a node that does.
         """
         if not isinstance(request, Search | ListIndexes):
-            if self._records is None:
-                raise AddressableNotFound(quote(request.actor_type))
             await self._records.read([], is_fresh=True)
             return await self._readers[type(request)](self._records, request)
         name = request.actor_type
         limit = asyncio.timeout(timeout)
-        if name not in self._hosted or self._records is None:
+        if name not in self._hosted:
             if self.forward is None:
                 raise AddressableNotFound(quote(name))
             return await self.forward(request, timeout)
@@ -146,20 +144,20 @@ class Queries:
                     return await _status(filler, request)
                 if self.check_class is not None:
                     await self.check_class(name)
-                return await self._find(self._records, filler, request, timeout * WAIT_SHARE)
+                return await self._find(filler, request, timeout * WAIT_SHARE)
         except builtins.TimeoutError as error:
             if not limit.expired():
                 raise
             problem = f"the query of {quote(name)} did not end in {timeout:g} s"
             raise TimeoutError(problem, executed=Executed.NO) from error
 
-    async def _find(self, records: Records, filler: Filler, search: Search, timeout: float) -> Found:
+    async def _find(self, filler: Filler, search: Search, timeout: float) -> Found:
         loop = asyncio.get_running_loop()
         pause = _FIRST_PAUSE
         deadline = loop.time() + timeout
         while True:
             try:
-                saved, cursor = await PageSearch(records, filler, self._orders, search).run(deadline)
+                saved, cursor = await PageSearch(self._records, filler, self._orders, search).run(deadline)
                 break
             except IndexNotReady as error:
                 problem = filler.problem

@@ -93,7 +93,7 @@ class Transactions:
     Args:
         node_id: this node.
         records: the store that commits the changes.
-        others: reaches the other nodes; None if there are none.
+        others: reaches the other nodes.
         owner: the actor system whose calls join these transactions.
         call: makes an actor call within a transaction, here or on another node.
         spawn: runs a task, and logs its failure.
@@ -104,7 +104,7 @@ class Transactions:
         self,
         node_id: NodeId,
         records: Records,
-        others: OtherCoordinators | None,
+        others: OtherCoordinators,
         *,
         owner: object,
         call: Call,
@@ -114,7 +114,7 @@ class Transactions:
         self.after_commit = after_commit
         self.node_id = node_id
         self.records = records
-        self._others = others
+        self.others = others
         self.owner = owner
         self.call = call
         self.spawn = spawn
@@ -304,13 +304,6 @@ class Transactions:
                 return Tentative.of(result, replace(result.held, flaw=CANCELLED))
             raise TransactionAborted(run.flaw, retryable=False)
         return result
-
-    @property
-    def others(self) -> OtherCoordinators:
-        """The interface to the transactions of other nodes. Raises ConfigurationError if there are no other nodes."""
-        if self._others is None:
-            raise ConfigurationError(f"node {self.node_id} knows no other nodes that run transactions")
-        return self._others
 
     async def ask(self, attempt: TransactionContext, wound: bool) -> State | None:
         """Ask the coordinator of a transaction's attempt, on whichever node, for the attempt's state.

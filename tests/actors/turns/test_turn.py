@@ -14,7 +14,6 @@ from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor
 from orbit_lite.actors.call import current_call
 from orbit_lite.errors import (
     CommitRefused,
-    ConfigurationError,
     Executed,
     InvocationFailed,
     OrbitError,
@@ -162,11 +161,6 @@ async def test_hooks_see_the_state_and_may_change_it(host: Host, records: Memory
         system = host(Hooked, records=records)
         assert await system.ref("Hooked", "a").invoke("get") == notes
         await system.close()
-
-
-async def test_a_node_without_records_says_why_it_runs_no_durable_actor(host: Host) -> None:
-    with pytest.raises(ConfigurationError, match="Account"):
-        await host(Account).ref("Account", "alice").invoke("get")
 
 
 async def test_an_actor_that_cannot_be_claimed_refuses_its_calls(alice: ActorRef, records: MemoryRecords) -> None:

@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 
 from orbit_lite.actors import ActorConfig, ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.directory import PlacementUnavailable
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
 from orbit_lite.directory.replicated.home_watch import HomeWatch
@@ -105,7 +107,17 @@ class Node:
         registry = ActorRegistry()
         registry.register(Tenant)
         config = ActorConfig(sweep_interval=3.0, invocation_timeout=20.0, max_addressables=town.limit)
-        self.actors = ActorSystem(name, registry=registry, invoker=self, directory=self.directory, config=config)
+        self._store = RecordsMachine()
+        records = Journal(LoneLog(self._store), self._store, name=str(name), clock=int)
+        self.actors = ActorSystem(
+            name,
+            registry=registry,
+            invoker=self,
+            directory=self.directory,
+            records=records,
+            coordinators=self,
+            config=config,
+        )
         self.homes = HomeWatch(self.directory, self.actors, self.forget)
 
     async def start(self, incarnation: int) -> None:
@@ -117,6 +129,7 @@ class Node:
 
     async def stop(self) -> None:
         await self.actors.close()
+        self._store.close()
         await self.homes.close()
         await self.directory.stop(timeout=0.1)
         await self._town.network.stop(self.consensus)
@@ -135,6 +148,9 @@ class Node:
 
     def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float | None = None) -> Any:
         raise NotImplementedError
+
+    async def follow(self, node_id: NodeId, call_id: str, trail: object) -> None:
+        """Find no deadlock."""
 
     def forget(self, node_id: NodeId) -> None:
         self._town.forgotten.append((self.name, node_id))
