@@ -144,7 +144,7 @@ class Visibility:
 
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         """Check an operator's token, carry out the request, and describe the outcome. Raises OrbitError."""
-        operator = self._node.protection._operator(token)
+        operator = self._node.protection.operator(token)
         if request.get("do") in RUN_ACTIONS:
             return await self._run_pages.change(operator, request)
         return await perform(self._node, self._records, operator.name, request)
@@ -163,7 +163,7 @@ class Visibility:
 
     async def browse(self, token: str, request: Mapping[str, str]) -> str:
         """Answer an operator's request about actors, as JSON. Raises OrbitError."""
-        operator = self._node.protection._operator(token)
+        operator = self._node.protection.operator(token)
         return json.dumps(await self._browsing.serve(operator, request))
 
     async def watch(self, token: str) -> AsyncIterator[bytes]:

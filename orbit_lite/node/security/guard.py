@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Container, Iterator
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -51,25 +51,14 @@ class Guard:
         cluster: the name of the cluster.
         authenticate: checks bearer tokens.
         rules: the rules for who may call which actors.
-        methods: the roles that may call each gRPC method, as in `permissions.METHODS`.
     """
 
-    def __init__(
-        self,
-        cluster: str,
-        *,
-        authenticate: Authenticate | None = None,
-        rules: Rules | None = None,
-        methods: Mapping[str, frozenset[Role]] = METHODS,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, cluster: str, *, authenticate: Authenticate | None = None, rules: Rules | None = None) -> None:
         self._cluster = cluster
         self._authenticate = authenticate
         self._rules = rules or Rules(())
         self._rights = lru_cache(1_000)(self._rules._rights)
-        self._methods = methods
-        self._clock = clock
-        self._open = frozenset(path for path, roles in methods.items() if not roles)
+        self._open = frozenset(path for path, roles in METHODS.items() if not roles)
         self._granted: dict[frozenset[Role], frozenset[str]] = {}
         self._denials: Counter[str] = Counter()
         self._quiet_until: dict[str, float] = {}
@@ -84,7 +73,7 @@ class Guard:
         elif Role.NODE in identity.roles and (client := call.metadata.get(CALLER_METADATA)) is not None:
             call.identity = self._named(call, client)
         if path not in self._paths(identity.roles):
-            wanted = " or ".join(role.value for role in Role if role in self._methods.get(path, ()))
+            wanted = " or ".join(role.value for role in Role if role in METHODS.get(path, ()))
             text = f"{quote(identity.name)} needs the role {wanted}" if wanted else "no role may call this method"
             raise self._denied(call, text, identity)
         return True
@@ -93,7 +82,7 @@ class Guard:
         """Return the methods that an identity with these roles may call."""
         found = self._granted.get(roles)
         if found is None:
-            found = self._open | {path for path, wanted in self._methods.items() if wanted & roles}
+            found = self._open | {path for path, wanted in METHODS.items() if wanted & roles}
             self._granted[roles] = found
         return found
 
@@ -194,11 +183,8 @@ class Guard:
             if isinstance(error, UniqueViolation) and not may_query(error.holder.partition(":")[0]):
                 error.holder, error.message = "", without_holder(error.message)
 
-    def operator(self, token: str) -> str:
-        """Return the name of the operator who enters this token on the admin page. Raises AuthenticationError."""
-        return self._operator(token).name
-
-    def _operator(self, token: str) -> Identity:
+    def operator(self, token: str) -> Identity:
+        """Return the operator who enters this token on the admin page. Raises AuthenticationError."""
         identity = self._owner_of(token) if token else None
         if identity is None or Role.OPERATOR not in identity.roles:
             text = "the admin page needs the token of an operator: see security.tokens"
@@ -249,7 +235,7 @@ class Guard:
         return AuthenticationError(text, code=Status.UNAUTHENTICATED if identity is None else Status.PERMISSION_DENIED)
 
     def _log(self, peer: str, text: str) -> None:
-        now, quiet = self._clock(), self._quiet_until
+        now, quiet = time.monotonic(), self._quiet_until
         if quiet.get(peer, 0.0) > now:
             return
         quiet.pop(peer, None)

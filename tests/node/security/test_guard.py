@@ -95,9 +95,12 @@ def test_rules_for_actors_count_where_a_call_comes_in(
                 guard.check_actor("Account", "debit")
 
 
-def test_denials_are_counted_all_and_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+def test_denials_are_counted_all_and_logged_once_a_minute(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now = 0.0
-    guard = Guard("bank", clock=lambda: now)
+    monkeypatch.setattr("orbit_lite.node.security.guard.time", SimpleNamespace(monotonic=lambda: now))
+    guard = Guard("bank")
 
     def ask(identity: Identity | None) -> None:
         with pytest.raises(AuthenticationError):
