@@ -6,7 +6,6 @@ from orbit_lite._base import lazy as _lazy
 
 if TYPE_CHECKING:
     from orbit_lite.model import NodeView as NodeView
-    from orbit_lite.node.admin.node import DrainOutcome as DrainOutcome
     from orbit_lite.node.admin.status.client import AdminClient as AdminClient
     from orbit_lite.node.admin.status.reports import ActorListing as ActorListing
     from orbit_lite.node.admin.status.reports import ActorReport as ActorReport

@@ -13,20 +13,12 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.model import Directory, NodeId, NodeInfo
 from orbit_lite.node.admin.status.readiness import Verdict
 from orbit_lite.node.admin.status.reports import Announcement
+from orbit_lite.node.parts import DrainReport
 from orbit_lite.node.security.protection import Protection
 from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.telemetry import Sample
 from orbit_lite.transactions.driver import TwoPhaseCommit
-
-
-class DrainOutcome(Protocol):
-    """The result of a drain: how many calls finished, and how many were cancelled. `DrainSummary` implements it."""
-
-    @property
-    def finished_calls(self) -> int: ...
-    @property
-    def cancelled_calls(self) -> int: ...
 
 
 class Settings(Protocol):
@@ -95,6 +87,6 @@ class Node(Protocol):
     def actor_samples(self) -> Iterator[Sample]: ...
     def announcement(self) -> Announcement: ...
     async def take_in(self, announcement: Announcement, *, host: str = "") -> None: ...
-    async def drain(self, timeout: float | None = None, *, asked_by_call: bool = False) -> DrainOutcome: ...
+    async def drain(self, timeout: float | None = None, *, asked_by_call: bool = False) -> DrainReport: ...
     def request_stop(self) -> None: ...
     async def _ask_shards(self, name: str, *arguments: object) -> list[Any]: ...

@@ -221,7 +221,6 @@ class Visibility:
         return Standing(
             leader="" if leader is None else short_name(leader),
             term=node.consensus.get_current_term(),
-            needs_leader=True,
             members=members,
             problems=problems,
         )

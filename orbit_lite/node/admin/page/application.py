@@ -36,6 +36,8 @@ _FOR_ALL = ("/", "/livez", "/readyz", "/healthz", "/metrics", "/version", "/even
 _FOR_OPERATORS = ("/actions", "/actors", "/runs")
 #: Bytes of a request's body, and the seconds in which it must arrive.
 _LARGEST_BODY, _PATIENCE = 1 << 20, 10.0
+#: The most event streams that may be open at once.
+_MOST_WATCHERS = 50
 _COMMON = {
     "cache-control": "no-store",
     "cross-origin-resource-policy": "same-origin",
@@ -58,16 +60,12 @@ class _Answer:
 
 
 class Application:
-    """The ASGI application that serves one node's admin port.
+    """The ASGI application that serves one node's admin port."""
 
-    Args:
-        most_watchers: the most event streams that may be open at once.
-    """
-
-    def __init__(self, subject: Visibility, *, most_watchers: int = 50) -> None:
+    def __init__(self, subject: Visibility) -> None:
         self._subject = subject
         self._document = Document.load()
-        self._places = most_watchers
+        self._places = _MOST_WATCHERS
 
     async def __call__(self, scope: Mapping[str, Any], receive: Receive, send: Send) -> None:
         """Answer one request."""

@@ -21,9 +21,10 @@ from orbit_lite.actors.store.prepared import committed_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
 from orbit_lite.model import AddressableReference, KeyKind, NodeInfo, NodeStatus, NodeView, Resolution, TransactionView
 from orbit_lite.node.admin.data.records import RecordsAdministration
-from orbit_lite.node.admin.node import DrainOutcome, Node
+from orbit_lite.node.admin.node import Node
 from orbit_lite.node.admin.status.client import AdminClient
 from orbit_lite.node.admin.status.reports import ActorListing, ActorReport, Announcement, NodeReport, TransactionListing
+from orbit_lite.node.parts import DrainReport
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_name
 from orbit_lite.telemetry.logs import redact
@@ -237,7 +238,7 @@ class Administration:
 
     # ------------------------------------------------------------ the node
 
-    async def drain(self, timeout: float | None, *, stop: bool) -> DrainOutcome:
+    async def drain(self, timeout: float | None, *, stop: bool) -> DrainReport:
         """Accept no new work, and finish the running work.
 
         Do not wait for the call that asks for the drain: it is in flight itself.

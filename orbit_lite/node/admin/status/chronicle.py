@@ -36,14 +36,12 @@ class Standing:
 
     Attributes:
         leader: the leader's name, or "" if there is no leader.
-        needs_leader: whether the cluster uses Raft.
         members: each member's state by name: "up", "draining" or "down".
         problems: why the node itself is not ready.
     """
 
     leader: str = ""
     term: int = 0
-    needs_leader: bool = False
     members: Mapping[str, str] = field(default_factory=dict)
     problems: Sequence[str] = ()
 
@@ -83,7 +81,7 @@ class Chronicle:
 def _leadership(before: Standing, now: Standing) -> Iterator[tuple[str, Mood]]:
     if now.leader and (now.leader, now.term) != (before.leader, before.term):
         yield f"{now.leader} leads, in term {now.term}", "good"
-    elif before.leader and not now.leader and now.needs_leader:
+    elif before.leader and not now.leader:
         yield f"nobody leads: {before.leader} is gone", "bad"
 
 

@@ -36,7 +36,7 @@ from orbit_lite.node.admin.status.diagnosis import (
     unmatched,
 )
 from orbit_lite.node.admin.status.disks import Disk, measure_disks
-from orbit_lite.node.admin.status.recorder import Event, Recorder
+from orbit_lite.node.admin.status.recorder import Recorder
 from orbit_lite.node.admin.status.stalls import Stalls
 from orbit_lite.rpc import Unimplemented, current_call
 from orbit_lite.services.callers import check_name, check_node
@@ -74,11 +74,6 @@ class Examiner:
         if node.config.raft:
             self.recorder.position = node.consensus.position
             node.consensus.tell(self.recorder.note)
-
-    @property
-    def events(self) -> Sequence[Event]:
-        """The node's recent events, such as its log lines, the oldest first."""
-        return self.recorder.events
 
     async def examine(self, *, thoroughly: bool) -> Examination:
         """Return a description of the node. With `thoroughly`, also measure the node, and call the other members.
@@ -274,8 +269,8 @@ class DiagnosisService(lite.DiagnosisBase):
     node_id: str
     node: Examiner
     _: KW_ONLY
-    note: Callable[[Stall], None] = lambda _: None
-    judge: Callable[[str, str], Awaitable[bool | None]] | None = None
+    note: Callable[[Stall], None]
+    judge: Callable[[str, str], Awaitable[bool | None]]
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
@@ -295,9 +290,9 @@ class DiagnosisService(lite.DiagnosisBase):
         """
         check_node(current_call())
         asked = judge_attempt_request
-        return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
+        return lite.JudgeAttemptResponse(await self.judge(asked.life, asked.mark))
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
         """Return this node's id and its recent events, such as its log lines."""
-        events = [EventConverter.to_proto(event) for event in self.node.events]
+        events = [EventConverter.to_proto(event) for event in self.node.recorder.events]
         return lite.ListEventsResponse(self.node_id, events)

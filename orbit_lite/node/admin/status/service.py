@@ -82,10 +82,10 @@ class NodeAdminService(lite.NodeAdminBase):
         """Return actors whose state the cluster keeps."""
         self._check_caller("search for actors")
         request = find_actors_request
-        find = partial(self._administration.find, parked=request.parked)
-        if (after := optional(fields(request), "after", AddressableReferenceConverter.from_proto)) is not None:
-            find = partial(find, after=after)  # users' administrations may not take it
-        found = await find(request.addressable_type, request.prefix, request.limit or None)
+        after = optional(fields(request), "after", AddressableReferenceConverter.from_proto)
+        found = await self._administration.find(
+            request.addressable_type, request.prefix, request.limit or None, parked=request.parked, after=after
+        )
         return lite.FindActorsResponse([AddressableReferenceConverter.to_proto(actor) for actor in found])
 
     async def change_call(self, change_call_request: lite.ChangeCallRequest) -> lite.ChangeCallResponse:

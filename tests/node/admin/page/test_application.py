@@ -136,8 +136,9 @@ async def test_events_go_on_until_the_node_ends_them(application: Application) -
     assert answer.body == b"data: 1\n\ndata: 2\n\n"
 
 
-async def test_too_many_watchers_are_turned_away(node: Node) -> None:
-    answer = await ask(Application(node, most_watchers=0), "/events")
+async def test_too_many_watchers_are_turned_away(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.admin.page.application._MOST_WATCHERS", 0)
+    answer = await ask(Application(node), "/events")
     assert (answer.status, answer.headers["retry-after"]) == (503, "10")
 
 

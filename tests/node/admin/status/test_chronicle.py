@@ -17,7 +17,7 @@ def told(*standings: Standing) -> list[str]:
 
 def led(leader: str = "one", term: int = 1, *problems: str, **members: str) -> Standing:
     members = members or {"one": "up", "two": "up"}
-    return Standing(leader=leader, term=term, needs_leader=True, members=members, problems=problems)
+    return Standing(leader=leader, term=term, members=members, problems=problems)
 
 
 def test_a_new_leader_and_the_loss_of_the_old_one_are_told() -> None:

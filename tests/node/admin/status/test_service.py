@@ -106,9 +106,9 @@ class Node:
         return KNOWN
 
     async def find(
-        self, addressable_type: str, prefix: str, limit: int | None, *, parked: bool
+        self, addressable_type: str, prefix: str, limit: int | None, *, parked: bool, after: object
     ) -> Sequence[AddressableReference]:
-        self.asked.append((addressable_type, prefix, limit, parked))
+        self.asked.append((addressable_type, prefix, limit, parked, after))
         return (ACTOR.reference,)
 
     async def change_call(self, reference: AddressableReference, name: str, *, cancel: bool) -> None:
@@ -186,7 +186,7 @@ async def test_what_is_known_of_an_actor_survives_the_wire(client: AdminClient, 
     assert await client.view(AddressableReference.of("T", 8)) is None
     assert await client.find("T", "a", limit=5, parked=True) == (ACTOR.reference,)
     await client.change_call(ACTOR.reference, "bell", cancel=True)
-    assert node.asked == [ACTOR.reference, ("T", "a", 5, True), (ACTOR.reference, "bell", True)]
+    assert node.asked == [ACTOR.reference, ("T", "a", 5, True, None), (ACTOR.reference, "bell", True)]
 
 
 async def test_transactions_and_decisions_survive_the_wire(client: AdminClient, node: Node) -> None:
