@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -117,14 +117,11 @@ def ended_by_sigterm() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def connected(
-    endpoint: str, timeout: float, metadata: Sequence[tuple[str, str | bytes]] = ()
-) -> AsyncIterator[Channel]:
+async def connected(endpoint: str, timeout: float) -> AsyncIterator[Channel]:
     """Connect to the node at `endpoint` with the credentials that `place_of` finds, and yield the channel.
 
     Args:
         timeout: the seconds for connecting, and for calls that set no timeout.
-        metadata: is sent with every call.
 
     Raises:
         ParseError: the endpoint is invalid.
@@ -134,6 +131,6 @@ async def connected(
 
     config = TransportConfig(connect_timeout=min(timeout, 3600.0), request_timeout=timeout)
     place = place_of(endpoint)
-    async with Channel.from_url(place.url, config=config, ssl=place.credentials, metadata=metadata) as channel:
+    async with Channel.from_url(place.url, config=config, ssl=place.credentials) as channel:
         await channel.connect()
         yield channel

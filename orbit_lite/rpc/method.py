@@ -76,10 +76,6 @@ class Method:
         """Return the request's bytes. Raises SerializationError if it has another type or cannot be encoded."""
         return encoder(self.request_type)(message)
 
-    def encode_reply(self, message: object) -> bytes:
-        """Return the reply's bytes. Raises SerializationError like `encode_request`."""
-        return encoder(self.reply_type)(message)
-
     def __eq__(self, other: object) -> bool:
         if isinstance(other, str):
             # False would let a guard such as `if call.method == "/a.B/C": refuse()` admit everybody.

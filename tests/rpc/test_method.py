@@ -84,7 +84,7 @@ def test_a_message_of_another_type_is_refused_before_anything_is_sent() -> None:
     with pytest.raises(SerializationError, match="must be Note, not Foreign"):
         method.encode_request(Foreign(b""))
     with pytest.raises(SerializationError, match="must be Foreign, not Note"):
-        method.encode_reply(Note())
+        encode(Note(), method.reply_type)
 
 
 def test_messages_of_any_kind_may_stay_bytes() -> None:

@@ -6,11 +6,10 @@ import asyncio
 import logging
 import os
 import sys
-import threading
 import time
 from contextlib import suppress
 
-from orbit_lite._base.background import start_thread
+from orbit_lite._base.background.threads import is_exiting, start_thread
 
 #: Seconds that a process has at least to end by itself.
 _EXIT_GRACE = 2.0
@@ -30,10 +29,7 @@ def exit_by(deadline: float, status: int, log: logging.Logger, message: str) -> 
 
     def watch() -> None:
         time.sleep(max(deadline - time.monotonic(), _EXIT_GRACE))
-        is_exiting = getattr(
-            threading, "_SHUTTING_DOWN", False
-        )  # else the caller of the command goes on with other work
-        if is_exiting or not loop.is_closed():
+        if is_exiting() or not loop.is_closed():  # else the caller of the command goes on with other work
             exit_now(status, log, message)
 
     with suppress(RuntimeError):  # the system allows no more threads

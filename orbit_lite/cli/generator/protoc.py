@@ -148,9 +148,7 @@ def _shortened(folder: Path) -> str:
         return str(folder)
 
 
-def from_descriptor_set(
-    path: Path, sources: Sequence[str] = (), *, nullable: bool = False, standalone: bool = False
-) -> Generated:
+def from_descriptor_set(path: Path, sources: Sequence[str] = (), *, nullable: bool = False) -> Generated:
     """Generate Python modules for the .proto files in the FileDescriptorSet at `path`. Raises OrbitError.
 
     If `sources` names some of those files, generate modules only for them and for the files that they import.
@@ -158,7 +156,7 @@ def from_descriptor_set(
     try:
         if not (descriptors := decode(FileSet, _read_set(path)).file):
             raise ParseError(f"{quote(str(path))!r} describes no files")
-        return Generated(files_of(descriptors, sources, nullable=nullable, standalone=standalone), ())
+        return Generated(files_of(descriptors, sources, nullable=nullable), ())
     except OSError as error:
         raise IoError(f"cannot read {quote(str(path))!r}: {error.strerror}") from error
     except DecodeError as error:

@@ -53,7 +53,7 @@ class UnaryMethod(Generic[R]):
         self.method = method
         self.path = method.path
         self.stats: MethodStats | None = None
-        self.frame = framer(encoder(method.request_type), max_size, packed=packed, apart=True)
+        self.frame = framer(encoder(method.request_type), max_size, packed=packed)
         self.decode: Callable[[bytes], Any] = limited_decoder(method.reply_type, max_reply_size)
 
 

@@ -112,11 +112,10 @@ class Timer:
         bucket: the set that contains this timer until it fires or is cancelled.
     """
 
-    __slots__ = ("_bucket", "_callback", "_expires", "_key", "_timers")
+    __slots__ = ("_bucket", "_callback", "_expires", "_timers")
 
     def __init__(self, timers: Timers, key: float, bucket: set[Timer], callback: Callable[[], object]) -> None:
         self._timers = timers
-        self._key = key
         self._bucket = bucket
         self._callback: Callable[[], object] | None = callback
         self._expires: float | None = key
@@ -126,15 +125,13 @@ class Timer:
         self._expires = self._callback = None  # also breaks the usual cycle with the callback
         self._bucket.discard(self)
         if not self._bucket:
-            self._timers.forget(self._key)
+            self._timers.forget()
 
-    def fire(self) -> None:
+    def _expire(self) -> None:
         """Remove this timer from the pending timers, and run its callback."""
         self._bucket.discard(self)
         if self._callback is not None:
             self._callback()
-
-    _expire = fire
 
 
 class Timers(Expiry):
@@ -161,7 +158,7 @@ class Timers(Expiry):
             self._look_at(when)
         return timer
 
-    def forget(self, key: float) -> None:
+    def forget(self) -> None:
         """Cancel the event loop's timer if this object has no pending callbacks left. A cancelled `Timer` calls this.
 
         If the event loop's timer is due within a minute, it is left running. It then fires, and finds nothing to do.

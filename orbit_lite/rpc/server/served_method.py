@@ -74,9 +74,9 @@ class ServedMethod:
             record = stats.replies.new.append
         largest = LARGEST_MESSAGE if method.path in RESULT_PATHS else self.max_send_size
         #: Encodes a reply and adds its prefix.
-        self.frame: Callable[[object], Framed] = framer(write, largest, record=record, apart=True)
+        self.frame: Callable[[object], Framed] = framer(write, largest, record=record)
         #: The same for callers that accept compressed messages, or None if this server does not compress.
-        self.frame_packed = framer(write, largest, packed=True, record=record, apart=True) if packed else None
+        self.frame_packed = framer(write, largest, packed=True, record=record) if packed else None
 
     def sort_in(self) -> None:
         """Add the recently recorded message sizes to the method's histograms, if enough of them have piled up.

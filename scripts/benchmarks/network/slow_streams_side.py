@@ -18,8 +18,8 @@ from benchmarks.contender import HOST
 from orbit_lite.errors import OrbitError
 from orbit_lite.http2 import Http2Config, frames
 from orbit_lite.http2.connection import Connection
-from orbit_lite.rpc import ConnectionPool, Server, ServerCall, ServerConfig
-from orbit_lite.rpc.wire.headers import request_headers
+from orbit_lite.rpc import ConnectionPool, Metadata, Server, ServerCall, ServerConfig
+from orbit_lite.rpc.wire.headers import RequestHeads
 
 ROW = 10_000
 DEFAULTS = ServerConfig()
@@ -71,7 +71,7 @@ class Side:
 
     async def never_read(self, port: int, connections: int, method: str, size: int) -> None:
         path = f"/bench.Rows/{method}"
-        head = request_headers(path, scheme="http", authority=HOST, timeout=None, user_agent="bench", metadata=())
+        head = RequestHeads("http", HOST, "bench").request(path, None, Metadata())
         request = b"%d" % size
         client = Connection(Http2Config(), client=True, now=0.0)
         client.answer(frames.settings_frame((), ack=True))

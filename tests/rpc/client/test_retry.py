@@ -56,14 +56,10 @@ def decide(
 ) -> float | None:
     config = config or RetryConfig()
     policy = RetryPolicy(transport or TransportConfig(), config)
-    return policy.delay(
-        error,
-        failures=failures,
-        remaining=remaining,
-        idempotent=idempotent,
-        budget=budget or RetryBudget(config),
-        draw=draw,
-    )
+    retries = Retries(policy, None, budget or RetryBudget(config), idempotent=idempotent)
+    retries._failures = failures - 1
+    remaining = inf if remaining is None else remaining
+    return retries.delay(error, remaining=remaining, has_other=False, is_committed=False, draw=draw)
 
 
 # ---------------------------------------------------------------- whether
@@ -307,8 +303,9 @@ def test_in_a_pause_the_time_that_earlier_attempts_took_shortens_no_attempt(rema
 )
 def test_only_what_a_limit_can_cause_is_retried_without_budget(error: OrbitError, is_retried: bool) -> None:
     policy = RetryPolicy(TransportConfig(attempt_timeout=1.0), RetryConfig(budget_tokens=1.0))
-    budget = RetryBudget(policy.config)
-    delay = policy.delay(error, failures=1, remaining=9.0, idempotent=True, budget=budget, draw=1.0, was_limited=True)
+    retries = Retries(policy, None, RetryBudget(policy.config), idempotent=True)
+    assert retries.attempt_limit(10.0) == 1.0
+    delay = retries.delay(error, remaining=9.0, has_other=False, is_committed=False, draw=1.0)
     assert (delay is not None) is is_retried
 
 

@@ -16,11 +16,11 @@ from orbit_lite.rpc.wire.errors import Internal, RpcError, StatusReply, Unavaila
 from orbit_lite.rpc.wire.headers import (
     RESPONSE_HEAD,
     HttpRefusal,
+    RequestHeads,
     StatusRefusal,
     read_outcome,
     read_request,
     read_response,
-    request_headers,
     trailer_headers,
 )
 from orbit_lite.rpc.wire.metadata import Headers, Metadata
@@ -140,7 +140,7 @@ def test_any_header_block_is_a_request_or_a_refusal(headers: list[tuple[str, str
 
 def test_a_request_is_written_in_the_order_of_the_specification() -> None:
     metadata = Metadata([("x", "1"), ("y-bin", b"\1")])
-    headers = request_headers("/s.S/M", scheme="http", authority="a:1", timeout=0.5, user_agent="u", metadata=metadata)
+    headers = RequestHeads("http", "a:1", "u").request("/s.S/M", 0.5, metadata)
     assert headers == (
         (":method", "POST"),
         (":scheme", "http"),

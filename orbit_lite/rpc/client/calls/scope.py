@@ -120,11 +120,6 @@ class CallScope:
         tracing = self._tracing
         self._tracing = None
         if tracing is not None and tracing.wants():
-            self.begin_span(tracing, call, endpoint)
-
-    def begin_span(self, tracing: CallTracing, call: InterceptedCall, endpoint: Endpoint | None) -> None:
-        """Begin the call's span, unless it has one, and add the trace to its metadata."""
-        if self.span is None:
             self.span = CallSpan(tracing, call.method, endpoint)
             call.metadata = self.span.with_context(call.metadata)
 
