@@ -21,10 +21,11 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.network import MemoryTransport
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, full_plan
-from orbit_lite.testing.simulation.kernel.network import Call, Network, Weather, between, links, settle
-from orbit_lite.testing.simulation.kernel.process import Process
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report
+from orbit_lite.testing.simulation.kernel.network import Call, Link, Network, Weather, between, links, settle
+from orbit_lite.testing.simulation.kernel.world import World
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
+from tests.simulators.kernel import StallingProcess, TaskDriver, full_plan
 
 MAJORITY_RULES = {
     "progress": "while a majority can exchange every message, commands commit, and each reachable member applies them",
@@ -75,6 +76,25 @@ def run_majority(
     """
     nodes = nodes or (2 if seed % 45 >= 30 else 5 if seed % 2 else 3)
     return MajoritySimulation(seed, nodes, plan or full_plan(config), traced=traced).run()
+
+
+class _Network(Network["_Member"]):
+    """A simulated network whose links can also lose only the large messages."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world.after, world.stream("network"), world.coverage)
+        self._largest: dict[Link, int] = {}  # bytes; only of the links that lose large messages
+
+    def lose_large(self, broken: Iterable[Link], largest: int) -> None:
+        """Lose the messages of more than `largest` bytes, as a tunnel with a wrong MTU does, until `heal`."""
+        self._largest.update(dict.fromkeys(broken, largest))
+
+    def heal(self) -> None:
+        self._largest.clear()
+        super().heal()
+
+    def send(self, link: Link, deliver: Callable[..., object], *arguments: Any, size: int = 0) -> bool:
+        return size <= self._largest.get(link, size) and super().send(link, deliver, *arguments, size=size)
 
 
 class _Request(Call):
@@ -167,7 +187,7 @@ class _Member:
         is_behind_proxy: whether its transport sees none of its bytes move.
     """
 
-    def __init__(self, node_id: NodeId, founders: list[NodeId], network: Network[_Member], process: Process) -> None:
+    def __init__(self, node_id: NodeId, founders: list[NodeId], network: _Network, process: StallingProcess) -> None:
         self.name = node_id.key
         self.network = network
         self.process = process
@@ -210,7 +230,7 @@ class _Machine:
         raise NotImplementedError("a run is too short for a snapshot")
 
 
-class MajoritySimulation(Driver):
+class MajoritySimulation(TaskDriver):
     """Checks that a Raft cluster keeps committing and applying commands under one lasting fault, such as slow links.
 
     The cluster has two or more nodes with default settings. The seed chooses the fault from `HARDSHIPS`.
@@ -219,7 +239,7 @@ class MajoritySimulation(Driver):
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
         super().__init__(seed, nodes, Plan(1 << 62, 1, plan.actions), traced=traced)
         world = self.world
-        self._network = Network[_Member](world.after, world.stream("network"), world.coverage)
+        self._network = _Network(world)
         self._network.weather = Weather(minimum_delay=0.001, maximum_delay=0.001)  # in order, as on a connection
         self._reports_bytes = world.stream("transport").random() < 0.7
         self._transport = _ReportingTransport if self._reports_bytes else _Transport
@@ -230,7 +250,7 @@ class MajoritySimulation(Driver):
     def _begin(self) -> None:
         founders = [NodeId(f"n{number}") for number in range(1, self.founders + 1)]
         for node_id in founders:
-            member = _Member(node_id, founders, self._network, Process(self.world, node_id.key))
+            member = _Member(node_id, founders, self._network, StallingProcess(self.world, node_id.key))
             self._network.hosts[member.name] = member
             self._members.append(member)
             member.process.spawn(member.start(self._transport(member)))

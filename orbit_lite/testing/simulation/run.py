@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from math import inf
 from random import Random
@@ -128,9 +127,6 @@ class Simulation(Driver):
             node.start()
 
     # ---------------------------------------------------------------- the run
-
-    def _surroundings(self) -> AbstractContextManager[None]:
-        return nullcontext()  # the core has no tasks, and gets its time and chance as arguments
 
     def _count_calls(self) -> int:
         return sum(len(client.calls) for client in self._everybody())

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 
 from orbit_lite.actors.store.machine import ACTORS, RecordsMachine
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LiteKind
 from orbit_lite.node.testing.simulation.cluster import Cluster
 from orbit_lite.node.testing.simulation.member import Member
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, duration
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, duration
 from orbit_lite.testing.simulation.kernel.hardware import Hardware
-from orbit_lite.testing.simulation.kernel.process import running
 from orbit_lite.testing.simulation.kernel.world import Violation
 from orbit_lite.transactions.ledger import DECISIONS
+from tests.simulators.kernel import TaskDriver
 
 #: What may happen to the cluster, and how often each is drawn.
 FAULTS = {
@@ -37,15 +37,13 @@ _LONGEST = 10.0
 _LOOK = 0.5
 
 
-class ClusterSimulation(Cluster, Driver):
+class ClusterSimulation(Cluster, TaskDriver):
     """The base class of simulations that run actors on a cluster, and inject random faults. Call `run` once."""
 
-    #: Errors that actors raise on purpose, and so are no defect if a node logs them.
-    _expected: tuple[type[BaseException], ...] = ()
     _end = TROUBLE
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
-        Driver.__init__(self, seed, nodes, plan, traced=traced)
+        TaskDriver.__init__(self, seed, nodes, plan, traced=traced)
         Cluster.__init__(self, self.world, nodes)
 
     @abstractmethod
@@ -62,9 +60,6 @@ class ClusterSimulation(Cluster, Driver):
         The simulation does not wait for those calls to run.
         """
         return 0
-
-    def _surroundings(self) -> AbstractContextManager[None]:
-        return running(self.world, self._expected)
 
     def _begin(self) -> None:
         for node_id in self._logs:

@@ -9,7 +9,7 @@ from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import NodeId
 from orbit_lite.node.testing.simulation.log import Log
 from orbit_lite.node.testing.simulation.member import Member
-from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report
 from orbit_lite.testing.simulation.kernel.world import Violation
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from orbit_lite.transactions.ports import Resource
@@ -22,6 +22,7 @@ from tests.simulators.actors.repeats import SHELF, EmptyShelf, Shop, Shoppers
 from tests.simulators.actors.rules import Witness
 from tests.simulators.actors.vault import Vault
 from tests.simulators.faults import draw_weighted
+from tests.simulators.kernel import full_plan
 
 #: What may happen to the cluster, and how often each is drawn.
 BANK_FAULTS = {**FAULTS, "ambush at the vault": 2}

@@ -15,11 +15,12 @@ from enum import Enum
 from functools import partial
 
 from orbit_lite.model import NodeId
-from orbit_lite.testing.simulation.kernel.process import Process, running
+from orbit_lite.testing.simulation.kernel.process import Process
 from orbit_lite.testing.simulation.kernel.world import World
 from tests.simulators.directory.cluster import LEASE, Cluster
 from tests.simulators.directory.network import ETCD
 from tests.simulators.directory.node import Node
+from tests.simulators.kernel import running
 
 _ACTORS_PER_NODE = 10
 _WAVES = 10

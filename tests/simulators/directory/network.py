@@ -16,6 +16,7 @@ from orbit_lite.errors import ConnectionLost, OrbitError
 from orbit_lite.testing.simulation.kernel import network as kernel
 from orbit_lite.testing.simulation.kernel.network import Call, Schedule, Weather
 from tests.simulators.directory.etcd import MemoryEtcd
+from tests.simulators.kernel import start_call
 
 if TYPE_CHECKING:
     from tests.simulators.directory.node import Node
@@ -49,7 +50,7 @@ class Network(kernel.Network["Node"]):
     def _call(self, kind: str, caller: Node, url: str, serve: Callable[[Call], None]) -> asyncio.Future[Any]:
         self.calls[kind] += 1
         arrive = serve if caller.is_alive else lambda _: None  # a killed node still ends its tasks
-        return self.ask((caller.url, url, ""), arrive, caller.post, self.lease_duration * PATIENCE)
+        return start_call(self, (caller.url, url, ""), arrive, caller.post, self.lease_duration * PATIENCE)
 
     def call_etcd(self, caller: Node, method: Callable[..., _T], *arguments: Any) -> Awaitable[_T]:
         return self._call(ETCD, caller, ETCD, lambda call: call.reply(method(*arguments)) if self.etcd.is_up else None)

@@ -7,7 +7,7 @@ from functools import partial
 
 from orbit_lite.directory.etcd.keys import OWNERS, member_key
 from orbit_lite.model import NodeId
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report
 from orbit_lite.testing.simulation.kernel.hardware import Hardware
 from orbit_lite.testing.simulation.kernel.network import between
 from orbit_lite.testing.simulation.kernel.process import Process
@@ -16,6 +16,7 @@ from tests.simulators.directory.cluster import LEASE, Cluster
 from tests.simulators.directory.network import ETCD
 from tests.simulators.directory.node import Node
 from tests.simulators.faults import draw_weighted
+from tests.simulators.kernel import TaskDriver, full_plan
 
 DIRECTORY_RULES = {
     "single activation": "An actor runs on at most one node at a time.",
@@ -62,7 +63,7 @@ def run_directory(
     return _DirectorySimulation(seed, nodes or (5 if seed % 2 else 3), plan or full_plan(config), traced=traced).run()
 
 
-class _DirectorySimulation(Driver):
+class _DirectorySimulation(TaskDriver):
     _end = 8 * LEASE
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:

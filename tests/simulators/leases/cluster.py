@@ -20,8 +20,8 @@ from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.simulation.kernel.hardware import Hardware
 from orbit_lite.testing.simulation.kernel.network import Network, Weather
-from orbit_lite.testing.simulation.kernel.process import Process
 from orbit_lite.testing.simulation.kernel.world import World
+from tests.simulators.kernel import StallingProcess
 from tests.simulators.leases.log import TIMEOUT, Log
 from tests.simulators.leases.node import FAILOVER, Activation, Node
 from tests.simulators.leases.promises import Promises
@@ -71,7 +71,7 @@ class Cluster:
             before.process.kill()
         disk = before.log.disk if before else MemoryLogStore(name, self._founding)
         rate = 1 - CLOCK_DRIFT * luck.choice((0.0, 1.0, luck.random()))
-        process = Process(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
+        process = StallingProcess(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
         log = Log(NodeId(name), disk, process, self.network, luck.random)
         log.disk_delay = self._hardware.disk_delay(name)
         node = self.nodes[name] = Node(log, self, incarnation=next(self._starts) << 10, is_old=is_old)

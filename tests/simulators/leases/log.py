@@ -18,7 +18,7 @@ from orbit_lite.raft.core.messages import Outgoing, Ready
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.simulation.kernel.network import Call, Network
-from orbit_lite.testing.simulation.kernel.process import Process
+from tests.simulators.kernel import StallingProcess, start_call
 
 _Result = TypeVar("_Result")
 
@@ -45,7 +45,7 @@ class Log:
         self,
         node_id: NodeId,
         disk: MemoryLogStore,
-        process: Process,
+        process: StallingProcess,
         network: Network[Any],
         random: Callable[[], float],
     ) -> None:
@@ -146,7 +146,7 @@ class Log:
         def arrive(call: Call) -> None:
             self._network.hosts[to.key].process.call_now(serve, call)
 
-        return self._network.ask((self.name, to.key, way), arrive, self.process.call_now, TIMEOUT)
+        return start_call(self._network, (self.name, to.key, way), arrive, self.process.call_now, TIMEOUT)
 
     def _answered(self, sent: Outgoing, response: Response | OrbitError) -> None:
         if isinstance(response, OrbitError):

@@ -13,10 +13,11 @@ from orbit_lite.directory.replicated import commands, machine
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Member
-from orbit_lite.testing.simulation.kernel.driver import Action, Driver, Plan, Report, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report
 from orbit_lite.testing.simulation.kernel.network import Link, between, links
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from tests.simulators.faults import draw_weighted
+from tests.simulators.kernel import TaskDriver, full_plan
 from tests.simulators.leases.cluster import Cluster
 from tests.simulators.leases.log import LEASES, RAFT
 from tests.simulators.leases.node import FAILOVER, GRACE, Node
@@ -104,7 +105,7 @@ def run_leases(
         return _LeaseSimulation(seed, nodes or (3 if seed % 8 else 5), plan, traced=traced).run()
 
 
-class _LeaseSimulation(Driver):
+class _LeaseSimulation(TaskDriver):
     _end = _END + 1.25 * FAILOVER
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:

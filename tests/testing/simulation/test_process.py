@@ -7,6 +7,7 @@ import pytest
 
 from orbit_lite.testing.simulation.kernel.process import Process
 from orbit_lite.testing.simulation.kernel.world import World
+from tests.simulators.kernel import StallingProcess
 
 
 @pytest.fixture
@@ -28,7 +29,7 @@ def test_a_killed_process_runs_no_further_callback(world):
 
 @pytest.mark.parametrize(("timers_last", "order"), [(True, ["message", "timer"]), (False, ["timer", "message"])])
 def test_a_paused_process_catches_up_after_its_longest_pause(world, timers_last, order):
-    process, seen = Process(world), []
+    process, seen = StallingProcess(world), []
     process.call_later(1, seen.append, "timer")
     world.at(2, process.call_now, seen.append, "message")
     for seconds in (5, 3):

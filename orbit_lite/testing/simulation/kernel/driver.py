@@ -6,12 +6,9 @@ import math
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
-from orbit_lite.testing.simulation.kernel.process import running
 from orbit_lite.testing.simulation.kernel.world import Violation, World
-from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,37 +121,32 @@ class Driver(ABC):
     def _count_calls(self) -> int:
         """Return the number of calls that the clients have made."""
 
-    def _surroundings(self) -> AbstractContextManager[None]:
-        """Return the context manager that wraps the whole run. By default it hides logs and seeds all randomness."""
-        return running(self.world)
-
     def run(self) -> Report:
         """Run the simulation until it ends or a rule that it checks is broken, and return the report."""
         world, rule, problem = self.world, "", ""
-        with self._surroundings():
-            try:
-                self._play()
-            except Violation as violation:
-                rule, problem = violation.rule, violation.message
-            except Exception as error:  # noqa: BLE001  (code that fails is a finding, and the report needs its seed)
-                frame = traceback.extract_tb(error.__traceback__)[-1]
-                place = f"{frame.filename.rpartition('/')[2]}:{frame.lineno}"
-                rule, problem = "no crash", f"{type(error).__name__}: {error} ({place})"
-            self.is_healing = True  # nothing strikes while the processes are freed
-            return Report(
-                seed=world.seed,
-                nodes=self.founders,
-                steps=world.steps,
-                time=world.now,
-                digest=world.digest,
-                plan=self.plan,
-                rule=rule,
-                problem=problem,
-                actions=tuple(self._done),
-                coverage=dict(sorted((+world.coverage).items())),
-                calls=self._count_calls(),
-                trace=tuple(world.trace or ()),
-            )
+        try:
+            self._play()
+        except Violation as violation:
+            rule, problem = violation.rule, violation.message
+        except Exception as error:  # noqa: BLE001  (code that fails is a finding, and the report needs its seed)
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            place = f"{frame.filename.rpartition('/')[2]}:{frame.lineno}"
+            rule, problem = "no crash", f"{type(error).__name__}: {error} ({place})"
+        self.is_healing = True  # nothing strikes while the processes are freed
+        return Report(
+            seed=world.seed,
+            nodes=self.founders,
+            steps=world.steps,
+            time=world.now,
+            digest=world.digest,
+            plan=self.plan,
+            rule=rule,
+            problem=problem,
+            actions=tuple(self._done),
+            coverage=dict(sorted((+world.coverage).items())),
+            calls=self._count_calls(),
+            trace=tuple(world.trace or ()),
+        )
 
     def _play(self) -> None:
         world, plan = self.world, self.plan
@@ -181,9 +173,3 @@ class Driver(ABC):
 def in_order(actions: Iterable[Action]) -> list[Action]:
     """Return actions in the order of time."""
     return sorted(actions, key=lambda action: action.time)
-
-
-def full_plan(config: SimulationConfig | None) -> Plan:
-    """Return the `Plan` for a complete simulation run: with all its steps, clients and faults."""
-    config = config or SimulationConfig()
-    return Plan(config.steps, config.clients)

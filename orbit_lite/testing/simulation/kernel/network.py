@@ -98,7 +98,6 @@ class Network(Generic[_Host]):
         self.rate = inf
         self._queues: dict[Link, _Queue] = {}  # only of the links that are sending
         self._delays: dict[Link, list[float]] = {}  # one for each fault; inf: a cut
-        self._largest: dict[Link, int] = {}  # bytes; only of the links that lose large messages
         self._held: dict[Link, list[Callable[[], object]]] = {}
 
     # ------------------------------------------------------------ faults
@@ -116,10 +115,6 @@ class Network(Generic[_Host]):
     def cut(self, links: Iterable[Link], seconds: float = inf) -> None:
         """Drop all messages that are sent on these links during the next `seconds`."""
         self.delay(links, inf, seconds)
-
-    def lose_large(self, links: Iterable[Link], largest: int) -> None:
-        """Lose the messages of more than `largest` bytes, as a tunnel with a wrong MTU does, until `heal`."""
-        self._largest.update(dict.fromkeys(links, largest))
 
     def hold(self, links: Collection[Link], seconds: float, *, spread: float = 0.0) -> None:
         """Hold back all messages that are sent on these links in the next `seconds`, and deliver them afterwards.
@@ -145,7 +140,6 @@ class Network(Generic[_Host]):
         """End all network faults, and remove the limit on the bandwidth of the links."""
         self.weather.lost = self.weather.doubled = self.weather.late = 0.0
         self._delays.clear()
-        self._largest.clear()
         self.release()
         self.rate = inf
         for queue in self._queues.values():
@@ -197,8 +191,6 @@ class Network(Generic[_Host]):
             self.coverage["message held back"] += 1
             self._held[link].append(partial(deliver, *arguments))
             return True
-        if self._largest and size > self._largest.get(link, size):
-            return False
         delay = max(self._delays[link]) if link in self._delays else 0.0
         if (luck := random()) < weather.lost or delay == inf:
             self.coverage["message cut off" if delay == inf else "message lost"] += 1
@@ -215,18 +207,6 @@ class Network(Generic[_Host]):
             self.coverage["message doubled"] += 1
             self.after(delay * random() * 2, deliver, *arguments)
         return True
-
-    def ask(
-        self, link: Link, serve: Callable[[Call], object], post: Callable[..., object], timeout: float
-    ) -> asyncio.Future[Any]:
-        """Start a `Call`, and return a future for its answer or error.
-
-        Args:
-            post: schedules a callback in the caller's process.
-        """
-        answer = asyncio.get_running_loop().create_future()
-        Call(self, link, serve, partial(post, settle, answer), timeout)
-        return answer
 
 
 class Call:

@@ -74,7 +74,6 @@ class Process(ManualLoop, VirtualTimeLoop):
         self._next = math.inf  # the world's time of the next turn
         self._is_in_turn = False
         self._paused_until = 0.0
-        self._timers_last = True
         self.set_debug(False)
         self.set_task_factory(partial(_Task, itertools.count()))
         world.clean_ups.append(self.clean_up)
@@ -84,8 +83,6 @@ class Process(ManualLoop, VirtualTimeLoop):
     def post(self, callback: Callable[..., object], *arguments: Any) -> None:
         """Schedule a callback in the process, unless it is dead. A paused process runs it after resuming."""
         if self.is_alive:
-            if not self._timers_last:
-                self._take_due_timers()
             self.call_soon(callback, *arguments)
 
     def call_now(self, callback: Callable[..., object], *arguments: Any) -> None:
@@ -103,28 +100,13 @@ class Process(ManualLoop, VirtualTimeLoop):
         """Start a task that inherits no context from its caller."""
         return self.create_task(work, name=name, context=Context())
 
-    def pause(self, seconds: float = math.inf, *, timers_last: bool = True) -> None:
-        """Suspend the process for some time, from the next callback on.
-
-        Args:
-            timers_last: whether the process handles waiting messages before due timers when it resumes.
-        """
-        self.runs, self._timers_last = False, timers_last
+    def pause(self, seconds: float = math.inf) -> None:
+        """Suspend the process for some time, from the next callback on. Afterwards, messages come before timers."""
+        self.runs = False
         self.stop()
         self._paused_until = max(self._paused_until, self.world.now + seconds)
         if seconds < math.inf:
             self.world.after(seconds, self._end_pause)
-
-    def block(self, seconds: float) -> None:
-        """Let the running callback take time, as `time.sleep` does: its clock advances, and nothing else runs."""
-
-        def catch_up() -> None:
-            self.ahead -= seconds  # the world's time has passed now
-
-        self.ahead += seconds
-        busy = max(self._paused_until - self.world.now, 0.0) + seconds
-        self.world.after(busy, catch_up)
-        self.pause(busy)
 
     def _end_pause(self) -> None:
         if self.world.now >= self._paused_until and self.is_alive and not self.runs:
@@ -134,7 +116,7 @@ class Process(ManualLoop, VirtualTimeLoop):
     def resume(self) -> None:
         """Let a paused process go on. All timers that were due meanwhile fire now."""
         if self.is_alive and not self.runs:
-            self.runs, self._timers_last, self._paused_until, self._next = True, True, 0.0, math.inf
+            self.runs, self._paused_until, self._next = True, 0.0, math.inf
             self.notice()
 
     def kill(self) -> None:
@@ -329,17 +311,3 @@ def quiet(broken: list[Exception], world: World, expected: tuple[type[BaseExcept
             logger.addHandler(defects)
             logger.setLevel(logging.ERROR)
         yield
-
-
-@contextmanager
-def running(world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
-    """Wrap a simulation run: hide the nodes' logs, seed all randomness, and free the simulated processes on exit.
-
-    Args:
-        expected: errors that actors raise on purpose, so that logging them does not fail the run.
-    """
-    with quiet(world.broken, world, expected), repeatable(world):
-        try:
-            yield
-        finally:
-            world.clean_up()

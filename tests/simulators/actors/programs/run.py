@@ -16,7 +16,7 @@ from orbit_lite.actors.store.machine import ACTORS, RecordsMachine
 from orbit_lite.model import NodeId
 from orbit_lite.model.rows import Page, Question, RowPage
 from orbit_lite.node.testing.simulation.member import Member
-from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report, full_plan, in_order
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report, in_order
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from tests.simulators.actors.cluster import FAULTS, TROUBLE, ClusterSimulation
 from tests.simulators.actors.programs.client import Clients, virtual_clock
@@ -31,6 +31,7 @@ from tests.simulators.actors.programs.interpreter import (
 from tests.simulators.actors.programs.saved import Saved
 from tests.simulators.actors.programs.steps import KEYS, Step, draw_program, draw_weights
 from tests.simulators.faults import draw_weighted
+from tests.simulators.kernel import full_plan
 
 #: The name of each rule, and what it says.
 PROGRAM_RULES = {

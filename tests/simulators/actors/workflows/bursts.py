@@ -9,10 +9,11 @@ from typing import Any
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.actors.workflows.declaring import workflow
 from orbit_lite.errors import InvocationFailed, OrbitError
-from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report, full_plan
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report
 from tests.simulators.actors.cluster import FAULTS, TROUBLE, ClusterSimulation
 from tests.simulators.actors.programs.client import Clients, virtual_clock
 from tests.simulators.faults import draw_weighted
+from tests.simulators.kernel import full_plan
 
 BURST_RULES = {"progress": "a burst without faults takes little more than its work, and few of its runs compete"}
 #: Runs of a burst for each node, the most of them that may wait in a mailbox, and the seconds of work in each.

@@ -17,7 +17,7 @@ from orbit_lite.errors import InvocationFailed, OrbitError, WorkflowCancelled
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.testing.simulation.member import LEASE, Member
 from orbit_lite.node.testing.simulation.stored import Commits
-from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report, full_plan, in_order
+from orbit_lite.testing.simulation.kernel.driver import Action, Plan, Report, in_order
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from tests.simulators.actors.cluster import FAULTS, TROUBLE, ClusterSimulation
 from tests.simulators.actors.programs.client import Clients, virtual_clock
@@ -26,6 +26,7 @@ from tests.simulators.actors.workflows.chores import Courier
 from tests.simulators.actors.workflows.model import Model, Refusal
 from tests.simulators.actors.workflows.program import KEYS, Worker, draw_rounds, waits_in
 from tests.simulators.faults import draw_weighted
+from tests.simulators.kernel import full_plan
 
 _Result = TypeVar("_Result")
 
