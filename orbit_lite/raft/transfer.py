@@ -157,10 +157,10 @@ class StateFetcher:
             transfers.
     """
 
-    def __init__(self, core: RaftCore, transport: RaftTransport, source: StateSource | None = None) -> None:
+    def __init__(self, core: RaftCore, transport: RaftTransport, source: StateSource) -> None:
         self._core = core
         self._transport = transport if isinstance(transport, LiteRaftTransport) else None
-        self._source = source or StateSource(core.node_id, {}, lambda: None)
+        self._source = source
         self._waits = ""  # between transfers
         self._meter: Meter | None = None
         #: The last entry in the latest state that has arrived.

@@ -21,7 +21,6 @@ import betterproto
 from orbit_lite.codec.descriptors import DescriptorError, DescriptorPool, ProtoFile, Symbol
 from orbit_lite.errors import Status, quote
 from orbit_lite.rpc.server.routes import Servable
-from orbit_lite.services.streaming import ClosingService
 from orbit_proto.grpc.reflection import v1, v1alpha
 
 log = logging.getLogger("orbit_lite.services")
@@ -155,7 +154,7 @@ def _fullest(name: str, versions: list[_Version]) -> ProtoFile:
     return served.file
 
 
-class _Reflection(ClosingService):
+class _Reflection:
     """Serves either version of reflection, whose messages differ only in their package.
 
     Args:

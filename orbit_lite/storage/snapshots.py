@@ -47,17 +47,12 @@ def pieces(connection: sqlite3.Connection, held: Held) -> Iterator[bytes]:
         raise Damaged(f"snapshot {held.meta.index}: it has {at} bytes, but {held.received} were written")
 
 
-def is_whole(connection: sqlite3.Connection, held: Held, last: bytes = b"") -> bool:
-    """Return whether the stored bytes of the snapshot `held` have the size and checksum that its metadata states.
-
-    Args:
-        last: Final bytes of the snapshot that are not stored yet. They count as if they were.
-    """
+def is_whole(connection: sqlite3.Connection, held: Held) -> bool:
+    """Return whether the stored bytes of the snapshot `held` have the size and checksum that its metadata states."""
     digest = hashlib.blake2b(digest_size=32)
     for piece in pieces(connection, held):
         digest.update(piece)
-    digest.update(last)
-    return held.received + len(last) == held.meta.size and digest.hexdigest() == held.meta.checksum
+    return held.received == held.meta.size and digest.hexdigest() == held.meta.checksum
 
 
 def read(connection: sqlite3.Connection, held: Held, offset: int, size: int) -> bytes:

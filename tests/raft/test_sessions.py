@@ -24,6 +24,10 @@ def apply(
 CALLS = st.lists(st.tuples(st.sampled_from(["a", "b", "c", "dé"]), st.integers(1, 8)), max_size=60)
 
 
+def dump_of(sessions: Sessions) -> bytes:
+    return b"".join(sessions.freeze())
+
+
 def giving(result: bytes) -> Callable[[], bytes]:
     return lambda: result
 
@@ -142,7 +146,7 @@ def test_no_proposal_is_applied_twice_and_no_new_client_is_refused(limit: int, s
             assert not is_new
         if index % 7 == 0:
             again = Sessions(limit)
-            again.load(sessions.dump())
+            again.load(dump_of(sessions))
             sessions = again
 
 
@@ -162,11 +166,11 @@ def test_commands_that_name_no_index_are_applied_as_the_first_release_did() -> N
         assert apply(sessions, client, 1, giving(b"ok"), index=index, since=0) == b"ok"
     old = struct.pack(">I", 1) + struct.pack(">IQH", 1, 0, 1) + b"c" + struct.pack(">QI", 1, 2) + b"ok"
     (loaded := Sessions(1)).load(old)
-    assert sessions.dump() == loaded.dump()
+    assert dump_of(sessions) == dump_of(loaded)
     for index, client in enumerate("de", 5):
         apply(sessions, client, 1, giving(b"ok"), index=index, since=index - 1)
     restored = Sessions(1)
-    restored.load(sessions.dump())
+    restored.load(dump_of(sessions))
     with pytest.raises(SessionForgotten):
         apply(restored, "d", 1, never, index=7, since=4)
 
@@ -203,12 +207,12 @@ def test_a_table_from_a_snapshot_behaves_like_the_original(calls: list[tuple[str
 
     for client, seq in calls[:cut]:
         tell(whole, client, seq, b"%d" % next(results))
-    late.load(whole.dump())
+    late.load(dump_of(whole))
     for client, seq in calls[cut:]:
         result = b"%d" % next(results)
         assert tell(whole, client, seq, result) == tell(late, client, seq, result)
     assert len(whole) <= limit
-    assert whole.dump() == late.dump()
+    assert dump_of(whole) == dump_of(late)
 
 
 @given(CALLS)
@@ -216,18 +220,18 @@ def test_a_table_that_was_cut_off_or_made_longer_is_refused_and_changes_nothing(
     sessions = Sessions(10)
     for client, seq in calls:
         apply(sessions, client, seq, giving(b"result"))
-    dump = sessions.dump()
+    dump = dump_of(sessions)
     for damaged in [*(dump[:end] for end in range(len(dump))), dump + b"\0"]:
         with pytest.raises(ParseError, match="table of sessions"):
             sessions.load(damaged)
-    assert sessions.dump() == dump
+    assert dump_of(sessions) == dump
 
 
 def test_a_long_name_survives_a_snapshot() -> None:
     sessions, other = Sessions(10), Sessions(10)
     name = "x" * 100_000
     apply(sessions, name, 1, giving(b"done"))
-    other.load(sessions.dump())
+    other.load(dump_of(sessions))
     assert apply(other, name, 1, never) == b"done"
 
 
@@ -261,8 +265,8 @@ def test_a_frozen_table_is_the_table_of_that_moment(before, after):
     fill(never_dumped, before, 1)
     fill(never_dumped, after, 100)
 
-    assert b"".join(frozen) == expected.dump()
-    assert table.dump() == never_dumped.dump()
+    assert b"".join(frozen) == dump_of(expected)
+    assert dump_of(table) == dump_of(never_dumped)
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
@@ -275,7 +279,7 @@ def test_a_snapshot_encodes_only_the_results_of_changed_sessions_and_not_at_its_
     table, encoded = Sessions(10), []
     for client in "abc":
         apply(table, client, 1, giving(Result(client.encode())))
-    data = table.dump()
+    data = dump_of(table)
     if is_restored:
         table.load(data)
     idle = list(table.freeze())[3]

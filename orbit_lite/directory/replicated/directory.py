@@ -15,8 +15,7 @@ import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
-from types import TracebackType
-from typing import Any, Protocol, Self, cast
+from typing import Any, Protocol, cast
 
 from orbit_lite._base.background import spawn
 from orbit_lite.directory.cold_start import ColdStart
@@ -129,8 +128,6 @@ class ReplicatedDirectory:
         expected_nodes: how many nodes start together. The first placements wait briefly for them.
         request_timeout: seconds for one request to the cluster.
         grace: the seconds at the end of its lease that the node reserves for stopping its actors.
-        on_lease_lost: called when this node must stop its actors. It gets the seconds that are left until other nodes
-            may run them. That is normally `grace`, but less if the callback runs late.
         witnesses: a function that sends a heartbeat to another member. If it is passed and `log` is a `RaftConsensus`,
             heartbeats renew the leases. The cluster then replaces a silent node after `failover_timeout` seconds.
     """
@@ -149,7 +146,6 @@ class ReplicatedDirectory:
         expected_nodes: int = 1,
         request_timeout: float = 10.0,
         grace: float = 0.0,
-        on_lease_lost: Callable[[float], None] | None = None,
         witnesses: AskWitness | None = None,
         failover_timeout: float = 2.0,
     ) -> None:
@@ -185,7 +181,6 @@ class ReplicatedDirectory:
         #: The node does not register while this is clear.
         self._may_register = asyncio.Event()
         self._may_register.set()
-        self._registration.on_lease_lost = on_lease_lost
         #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
         self.permit = self._registration.lease.permit
         self._registration.lease.assured = self._assured
@@ -292,20 +287,14 @@ class ReplicatedDirectory:
         if self._heartbeats is not None:
             self._heartbeats.has_stand_in = propose is not None
 
-    async def __aenter__(self) -> Self:
-        await self.start()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self.stop()
-
     # ------------------------------------------------------------ this node
 
     @property
     def on_lease_lost(self) -> Callable[[float], None] | None:
-        """The callback for when this node must stop its actors. It gets the seconds that are left for that."""
+        """The callback for when this node must stop its actors. It gets the seconds that are left for that.
+
+        Other nodes may run the actors after those seconds. They are normally `grace`, but less if the callback is late.
+        """
         return self._registration.on_lease_lost
 
     @on_lease_lost.setter

@@ -124,10 +124,6 @@ class RaftLog:
         return self.base_index + 1
 
     @property
-    def base_term(self) -> int:
-        return self._terms[0]
-
-    @property
     def last_term(self) -> int:
         return self._terms[-1]
 

@@ -17,7 +17,6 @@ from orbit_lite.raft import NotLeader, RaftConsensus
 from orbit_lite.rpc import Unimplemented
 from orbit_lite.rpc.server.grpclib.handlers import for_both_servers
 from orbit_lite.services.callers import refuse_remote
-from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
 
 P = ParamSpec("P")
@@ -108,7 +107,7 @@ class AddNode(Protocol):
     def __call__(self, node_id: NodeId, address: str, *, learner: bool) -> Coroutine[Any, Any, None]: ...
 
 
-class RaftAdminService(ClosingService, lite.RaftAdminBase):
+class RaftAdminService(lite.RaftAdminBase):
     """Lets operators inspect and change one node's Raft consensus.
 
     A caller whose certificate has only the role `client` may only read the status.

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from unittest import TestCase
 
@@ -140,6 +140,19 @@ def info(node_id: NodeId = A, *types: str, limit: int | None = None) -> NodeInfo
     return NodeInfo(node_id, f"http://{node_id.key}:1", 1, NodeCapabilities(types or ("Account",), limit))
 
 
+@asynccontextmanager
+async def started(
+    *arguments: Any, on_lease_lost: Callable[[float], None] | None = None, **options: Any
+) -> AsyncIterator[ReplicatedDirectory]:
+    directory = ReplicatedDirectory(*arguments, **options)
+    directory.on_lease_lost = on_lease_lost
+    await directory.start()
+    try:
+        yield directory
+    finally:
+        await directory.stop()
+
+
 class World:
     """The directories of a cluster, which are stopped at the end."""
 
@@ -150,8 +163,7 @@ class World:
     async def add(self, node_id: NodeId = A, what: NodeInfo | None = None, **options: Any) -> ReplicatedDirectory:
         log = self.cluster.join(node_id)
         options = {"lease_duration": LEASE, "incarnation": 1} | options
-        directory = ReplicatedDirectory(log, log.machine, what or info(node_id), **options)
-        await self._stack.enter_async_context(directory)
+        directory = await self._stack.enter_async_context(started(log, log.machine, what or info(node_id), **options))
         await asyncio.sleep(4 * ROUND_TRIP)
         return directory
 
@@ -366,7 +378,7 @@ async def test_another_process_with_the_same_id_ends_the_older_one(world: World)
     told: list[str] = []
     older = await world.add(A, on_lease_lost=lambda left: told.append("lost"))
     log = world.cluster.logs[A]
-    async with ReplicatedDirectory(log, log.machine, info(A), incarnation=2, lease_duration=LEASE) as newer:
+    async with started(log, log.machine, info(A), incarnation=2, lease_duration=LEASE) as newer:
         await asyncio.sleep(LEASE)
         assert newer.has_lease
         assert not older.has_lease
@@ -381,7 +393,7 @@ async def test_a_node_whose_clock_was_set_back_between_its_starts_is_the_later_o
     told: list[str] = []
     older = await world.add(A, incarnation=1_000, on_lease_lost=lambda left: told.append("lost"))
     log = world.cluster.logs[A]
-    async with ReplicatedDirectory(log, log.machine, info(A), incarnation=900, lease_duration=LEASE) as newer:
+    async with started(log, log.machine, info(A), incarnation=900, lease_duration=LEASE) as newer:
         await asyncio.sleep(2 * LEASE)
         assert newer.has_lease
         assert newer.failure is None
@@ -448,7 +460,7 @@ async def test_a_node_does_not_believe_its_knowledge_of_others_from_before_its_s
     await world.add(B)
     log = world.cluster.logs[B]
     world.cluster.leader = None
-    async with ReplicatedDirectory(log, log.machine, info(B), incarnation=2, lease_duration=LEASE) as restarted:
+    async with started(log, log.machine, info(B), incarnation=2, lease_duration=LEASE) as restarted:
         assert [view.reachable for view in restarted.members()] == [True, False]
         world.cluster.leader = A
         while not restarted.members()[1].reachable:
@@ -523,7 +535,7 @@ async def test_an_actor_whose_type_nobody_hosts_is_not_found(world: World) -> No
 async def test_the_first_question_after_the_start_waits_for_a_leader_and_the_registration(world: World) -> None:
     world.cluster.leader = None
     log = world.cluster.join(A)
-    async with ReplicatedDirectory(log, log.machine, info(), incarnation=1, lease_duration=LEASE) as directory:
+    async with started(log, log.machine, info(), incarnation=1, lease_duration=LEASE) as directory:
         question = asyncio.create_task(directory.resolve_addressable(ALICE))
         await asyncio.sleep(60.0)
         assert directory.awaited("Account") == "nobody leads the cluster"
@@ -538,12 +550,12 @@ async def test_the_first_question_after_the_start_waits_for_a_leader_and_the_reg
 @in_virtual_time
 async def test_homes_from_before_a_restart_are_not_believed_of_the_node_itself(world: World) -> None:
     log = world.cluster.join(A)
-    async with ReplicatedDirectory(log, log.machine, info(), incarnation=1, lease_duration=LEASE) as former:
+    async with started(log, log.machine, info(), incarnation=1, lease_duration=LEASE) as former:
         assert await former.resolve_addressable(ALICE) == A
         epoch = former.epoch_of(ALICE)
         world.cluster.cut_off.add(A)  # it does not say goodbye
     world.cluster.cut_off.clear()
-    async with ReplicatedDirectory(log, log.machine, info(), incarnation=2, lease_duration=LEASE) as directory:
+    async with started(log, log.machine, info(), incarnation=2, lease_duration=LEASE) as directory:
         assert await directory.resolve_addressable(ALICE) == A
         renewed = directory.epoch_of(ALICE)
         assert epoch is not None
@@ -693,7 +705,7 @@ async def test_a_watch_tells_what_happens(world: World) -> None:
 async def test_a_node_that_only_asks_is_not_registered(world: World) -> None:
     await world.add(A)
     log = world.cluster.join(B)
-    async with ReplicatedDirectory(log, log.machine) as asker:
+    async with started(log, log.machine) as asker:
         await asyncio.sleep(LEASE)
         await asker.refresh()
         assert await asker.resolve_addressable(ALICE) == A

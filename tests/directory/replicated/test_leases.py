@@ -153,9 +153,9 @@ class Town:
             info(name),
             incarnation=self.starts << 10,
             grace=0.2,
-            on_lease_lost=lambda _: self.lost.append(name),
             witnesses=None if name in self.old else partial(self.ask, name),
         )
+        directory.on_lease_lost = lambda _: self.lost.append(name)
         await directory.start()
 
     async def kill(self, name: NodeId) -> None:

@@ -171,7 +171,7 @@ def test_the_term_of_a_granted_pre_vote_is_not_adopted(solo: MakeSolo) -> None:
 def test_a_peer_without_pre_vote_counts_as_neither(solo: MakeSolo) -> None:
     node = solo()
     asked = node.time_out()
-    node.core.unreachable(asked[0], node.now, unimplemented=True)
+    node.core.unreachable(asked[0], node.now)
     assert node.settle() == []
     assert node.core.role is Role.PRE_CANDIDATE
 

@@ -167,7 +167,7 @@ def test_a_snapshot_in_the_place_of_the_log_brings_its_configuration() -> None:
 def test_entries_kept_behind_a_snapshot_are_served_from_the_second_on() -> None:
     """The consistency check needs the term before the first entry, which is not stored."""
     log = log_of(1, 1, 2, 2, snapshot=snapshot(5, 2), first=3)
-    assert (log.base_index, log.base_term, log.last_index) == (3, 1, 6)
+    assert (log.base_index, log.term(log.base_index), log.last_index) == (3, 1, 6)
     assert log.configuration == configuration(9)
 
 

@@ -63,10 +63,10 @@ class Node:
             tick_interval=min(1.0, cluster.lease_duration / 4),
             request_timeout=FAILOVER,
             grace=GRACE,
-            on_lease_lost=self._lease_lost,
             witnesses=None if is_old else self._ask_witness,
             failover_timeout=FAILOVER,
         )
+        self.directory.on_lease_lost = self._lease_lost
         self._cluster = cluster
         self._tasks = Tasks()
         self._promised = -math.inf  # until when a shard, which hears nothing more, would run the actors
