@@ -127,7 +127,7 @@ async def test_a_long_queue_waits_on_disk(orbit, monkeypatch, kind):
     monkeypatch.setattr(admission, "_LONG_QUEUE", 3)
     results = asyncio.ensure_future(buy(orbit, 20, kind, 1))
     await asyncio.sleep(0.5)
-    assert orbit.system._workflows.executions == 7
+    assert orbit.system._workflows.engine.recoveries.runs == 7
     assert sorted(await results) == [*range(1, 21)]
 
 

@@ -138,7 +138,7 @@ async def launch(orbit, method, numbers, cls=Order):
 
 def in_memory(cluster):
     return {
-        member.node_id.key: member.system._workflows.executions
+        member.node_id.key: member.system._workflows.engine.recoveries.runs
         for member in cluster._cluster.members
         if member.process.runs
     }
@@ -150,7 +150,7 @@ def in_memory(cluster):
 async def test_upkeep_does_not_grow_with_the_waiting_runs(node, method, runs):
     await launch(node, method, range(runs))
     await asyncio.sleep(100)
-    assert node.system._workflows.executions >= runs - 20
+    assert node.system._workflows.engine.recoveries.runs >= runs - 20
     assert counts["recoveries"] <= 20
     assert 0 < counts["dormant read"] <= 33 * 100
 

@@ -213,7 +213,7 @@ async def test_a_paused_run_frees_its_slot_and_queues_again():
         cls.scripts["changing"] = cls.scripts["waits"]
         await first.resume()
         await asyncio.sleep(600)
-        assert node.system._workflows.executions == 0
+        assert node.system._workflows.engine.recoveries.runs == 0
         await node.actor(cls, 2).go()
         await finish([first, second], 10)
     assert cls.seen.order == "abBA"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -38,7 +38,9 @@ class World:
         self.journal = Journal(
             LoneLog(self.machine), self.machine, name="n1/1", clock=lambda: self.now, now=lambda: self.now
         )
-        self.deliveries = Deliveries(self.journal, self.machine, leads=lambda: True)
+        self.deliveries = Deliveries(
+            self.journal, self.machine, leads=lambda: True, longest_pause=60.0, check_clock=AsyncMock()
+        )
         self.made: list[tuple[str, str]] = []
         self.answer: Callable[[], None] = lambda: None
         self._changes = 0

@@ -102,11 +102,6 @@ class Workflows:
     def _active(self) -> Iterator[ActorRuns]:
         return filter(None, map(runs_in, list(self._cells.values())))
 
-    @property
-    def executions(self) -> int:
-        """How many runs are in memory."""
-        return sum(len(runs.executions.by_run) for runs in self._active())
-
     def is_working(self, cell: Cell) -> bool:
         """Return whether deactivating an actor now would interrupt a step."""
         if self.engine.effects.has(cell):

@@ -42,11 +42,6 @@ class LazyWorkflows:
                         self.loaded.drain()
         return self.loaded
 
-    @property
-    def executions(self) -> int:
-        """The number of runs in memory."""
-        return 0 if self.loaded is None else self.loaded.executions
-
     def is_working(self, cell: Cell) -> bool:
         """Return whether deactivating an actor now would interrupt a step."""
         return self.loaded is not None and self.loaded.is_working(cell)

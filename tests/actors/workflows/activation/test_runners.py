@@ -89,7 +89,7 @@ class Cluster(MemoryCluster):
 
     async def until_recovered(self, old):
         others = [member.actors._workflows for member in self._cluster.members if member is not old]
-        while not any(workflows.executions for workflows in others):  # noqa: ASYNC110
+        while not any(workflows.engine.recoveries.runs for workflows in others):  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         await asyncio.sleep(0.1)
 
