@@ -90,7 +90,6 @@ class QueueActor:
         self._batcher = batcher
         #: The `Pace.turns` that `_scheduler` agrees with. A turn that is rolled back leaves the two different.
         self._scheduler_version: int | None = None
-        #: Whether the queue had tickets when it was loaded. They may come from a restored backup whose work is paused.
         #: The ids of the tickets whose grants are under way.
         self._granting: set[str] = set()
         self._next_check = 0.0

@@ -23,13 +23,10 @@ RESUME_ADVICE: Final = (
 
 
 class Problem(Enum):
-    """The kind of problem that delays an unfinished run. It is derived from the message in the run's saved row."""
+    """The kind of problem that has paused a run. It is derived from the message in the run's saved row."""
 
-    NONE = auto()
     #: A saved value may or may not have had an upgrade. To resume the run is to say that it has.
     UNKNOWN_UPGRADE = auto()
-    #: A step waits for its next attempt.
-    RETRYING_STEP = auto()
     OTHER = auto()
 
 
@@ -51,15 +48,9 @@ def needs_only_code(run: RunRow) -> bool:
     return not run.disputed and not run.blocked_by and problem_of_paused(run) is Problem.OTHER
 
 
-def problem_of_waiting(run: RunRow) -> Problem:
-    """Return what delays a waiting run, according to its saved problem message.
-
-    The result is NONE without a message, RETRYING_STEP if a step is being retried, and OTHER if a child run is the
-    cause.
-    """
-    if not run.problem:
-        return Problem.NONE
-    return Problem.RETRYING_STEP if run.problem.startswith(_RETRYING_STEP) else Problem.OTHER
+def is_retrying_step(run: RunRow) -> bool:
+    """Return whether the saved problem of a waiting run says that a step waits for its next attempt."""
+    return run.problem.startswith(_RETRYING_STEP)
 
 
 def is_about_child(problem: str, step_key: str) -> bool:

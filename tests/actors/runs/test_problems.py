@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite import ActorContext, actor, workflow
-from orbit_lite.actors.runs.problems import Problem, problem_of_paused, problem_of_waiting
+from orbit_lite.actors.runs.problems import Problem, is_retrying_step, problem_of_paused
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.values.changes.stamps import UNDECIDED
 from orbit_lite.testing import MemoryNode, virtual_time
@@ -42,5 +42,5 @@ async def test_a_wait_for_a_retry_is_recognised():
         await asyncio.sleep(60)
         status = await run.status()
     assert status == "waiting"
-    assert problem_of_waiting(run_with(status.problem)) is Problem.RETRYING_STEP
-    assert problem_of_waiting(run_with("the child run 'a' of Box:1.pack is paused")) is Problem.OTHER
+    assert is_retrying_step(run_with(status.problem))
+    assert not is_retrying_step(run_with("the child run 'a' of Box:1.pack is paused"))

@@ -13,7 +13,7 @@ from orbit_lite.actors.calls.parameters import bind
 from orbit_lite.actors.collections.discovery import NoState
 from orbit_lite.actors.model.json_values import json_copy
 from orbit_lite.actors.runs.failure_flags import failure_flag_of
-from orbit_lite.actors.runs.problems import Problem, problem_of_waiting
+from orbit_lite.actors.runs.problems import is_retrying_step
 from orbit_lite.actors.runs.reading import saved_run
 from orbit_lite.actors.runs.rows import CANCEL, RunRow, RunView
 from orbit_lite.actors.runs.spaces import open_runs
@@ -171,7 +171,7 @@ class Operations:
         execution = self._executions.by_run.get(run.id)
         if run.status is RunState.RUNNING and execution is not None:
             run.problem = execution.problem or run.problem
-        elif run.waits_for_children and problem_of_waiting(run) is not Problem.RETRYING_STEP:
+        elif run.waits_for_children and not is_retrying_step(run):
             reports = await check_children(self._host, services.queueing, run.children)
             run.problem = next((report.problem for report in reports if report.problem), "")
         if run.id in services.stops.pending and run.status not in ENDED:

@@ -37,7 +37,6 @@ class Strays:
     """Looks after step functions and outcomes (*strays*) that remain in this process after their actor has left."""
 
     def __init__(self, engine: Engine, shared: Surroundings) -> None:
-        self._engine = engine
         self._kept = engine.effects
         self._runners = engine.runners
         self._shared = shared
