@@ -25,7 +25,6 @@ from orbit_lite.model import AddressableReference, Directory, NodeId
 from orbit_lite.node.admin.node import Settings
 from orbit_lite.node.part import Part
 from orbit_lite.services.callers import refuse_remote
-from orbit_lite.services.streaming import ClosingService
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
@@ -170,7 +169,7 @@ class _ProgressConverter(Converter[Progress, lite.RebalanceProgress]):
     """Converts `Progress` to and from the replies of the gRPC method Rebalance."""
 
 
-class RebalancingService(ClosingService, lite.RebalancingBase):
+class RebalancingService(lite.RebalancingBase):
     """Implements the gRPC service `orbit.lite.Rebalancing` on one node.
 
     Args:

@@ -39,7 +39,6 @@ from orbit_lite.node.services.transactions.ids import Ids
 from orbit_lite.node.services.transactions.tracebacks import add_traceback
 from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.callers import Allow, AllowCall, as_rules, check_invocation, check_node
-from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
 
 #: Maximum number of concurrent attempts per client.
@@ -123,7 +122,7 @@ class _TellingAborts(AbstractContextManager[object, None]):
             for_caller(error)
 
 
-class TransactionsService(ClosingService, lite.TransactionsBase):
+class TransactionsService(lite.TransactionsBase):
     """The gRPC service through which clients run transactions that this node coordinates.
 
     Args:
