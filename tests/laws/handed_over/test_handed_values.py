@@ -31,11 +31,12 @@ CHUNKS = [bytes([number]) * 100 for number in range(40)]
 @pytest.fixture(params=["bytearray", "mmap", "memoryview", "numpy"])
 def lend(request):
     """Return a function from a size to writable memory, and to a value for a `bytes` field that shows this memory."""
+    numpy = pytest.importorskip("numpy") if request.param == "numpy" else None
 
     def lend(size):
         memory = mmap.mmap(-1, size) if request.param == "mmap" else bytearray(size)
-        if request.param == "numpy":
-            return memory, pytest.importorskip("numpy").frombuffer(memory, "u1")
+        if numpy:
+            return memory, numpy.frombuffer(memory, "u1")
         return memory, memoryview(memory).toreadonly() if request.param == "memoryview" else memory
 
     return lend
