@@ -9,7 +9,7 @@ import sys
 import time
 from contextlib import suppress
 
-from orbit_lite._base.background.threads import is_exiting, start_thread
+from orbit_lite._base.background import is_exiting, start_thread
 
 #: Seconds that a process has at least to end by itself.
 _EXIT_GRACE = 2.0
