@@ -323,18 +323,25 @@ async def test_a_shed_call_is_not_executed_unless_its_handler_has_begun(blocker,
     assert blocker.steps == [b"block", "returned"]
 
 
-@pytest.mark.parametrize("size", [30_000, 100_000], ids=["in one frame", "in many frames"])
+# The largest request is ended. One of many frames must come first, or it may still be incomplete, and smaller.
+@pytest.mark.parametrize(("size", "place"), [(30_000, 2), (100_000, 0)], ids=["in one frame", "in many frames"])
 @pytest.mark.parametrize(("other", "executed"), [(InThread(), Executed.NO), (PartlyInThread(), Executed.MAYBE)])
-async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(blocker, other, executed, size):
+async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(blocker, other, executed, size, place):
     async with serving(service(blocker.handle), other, max_threads=1, max_waiting=3 * size) as (server, channel):
         asking = await blocker.begin(channel)
+        largest = HealthCheckRequest(service="x" * (size + 100))
         waiting = []
-        for count in (1, 2):
-            waiting.append(asyncio.create_task(ask(channel, bytes(size))))
+        for count in range(3):
             await until(lambda count=count: server._calls.threads.waiting == count)
+            is_largest = count == place
+            call = (
+                channel.unary_unary("/test.Service/Check", largest, bytes) if is_largest else ask(channel, bytes(size))
+            )
+            waiting.append(asyncio.ensure_future(call))
         with pytest.raises(ResourceExhausted, match="max_waiting") as refused:
-            await channel.unary_unary("/test.Service/Check", HealthCheckRequest(service="x" * size), bytes)
+            await waiting.pop(place)
         assert refused.value.executed is executed
+        await until(lambda: server._calls.threads.waiting == 2)
         waiting.pop().cancel()
         await until(lambda: server._gate.load.size < 2 * size)
         blocker.release.set()
