@@ -66,6 +66,8 @@ async def test_jobs_go_on_in_postgresql(files, postgres):
         await check_jobs(node)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
 async def test_a_replica_and_its_client_keep_their_secrets(files, database_url):
     settings = {"state": database_url, "directory": database_url, "cluster_file": files / "secrets/node.pem"}
     async with (
@@ -76,6 +78,8 @@ async def test_a_replica_and_its_client_keep_their_secrets(files, database_url):
         assert (await client.actor(Account, "ann").show()).balance == 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
 @pytest.mark.django
 @needs.django_tasks
 def test_djangos_tasks_go_on_and_keep_their_results(files):
