@@ -193,3 +193,4 @@ async def test_a_draining_raft_leader_finishes_its_write_although_nginx_dials_fo
 
             await call
             assert not leader.node.is_leader()
+            monkeypatch.undo()  # a follower that stops last waits for its leader up to the limit
