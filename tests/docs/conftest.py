@@ -459,6 +459,7 @@ def captured(program: Callable[[], int | None]) -> tuple[int, str]:
 
 def shape(text: str) -> str:
     """Return the text without what differs from run to run."""
+    text = re.sub(r"(?<=\ds) \(\d:\d\d:\d\d\)", "", text)  # pytest adds this after a minute
     lines = (" ".join(_VARIES.sub("0", line).split()) for line in text.strip().splitlines())
     return _TOKEN.sub("TOKEN", "\n".join(lines))
 
