@@ -25,6 +25,7 @@ from orbit_lite.directory.stuck import StuckReports
 from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
 from orbit_lite.model.actor_text import actor_to_text
+from orbit_lite.model.formats import MEMBERSHIP_TAG
 from orbit_lite.telemetry import Sample
 
 _log = logging.getLogger("orbit_lite.directory")
@@ -82,6 +83,7 @@ class EtcdDirectory:
         self._waits: dict[str, str] = {}  # by type
         self._listed: list[NodeView] | None = None
         self._lookups = 0
+        self._was_settled = False
         self._stuck = StuckReports()
         self._placing = Questions(self._place)
         self._reading: Questions[str, int] = Questions(lambda _: store.newest(self._view.revision))
@@ -133,6 +135,7 @@ class EtcdDirectory:
 
     def _changed(self) -> None:
         self._listed = None
+        self._was_settled |= self._view.blind_until is None
         self.partitions.follow()
 
     def samples(self) -> Iterator[Sample]:
@@ -297,6 +300,8 @@ class EtcdDirectory:
 
         Return the id of the actor's node, or a text that says why that node cannot be named yet.
         """
+        if doubt := self._doubt:
+            return doubt
         if self.permit() is None:
             # A node that may not be a member yet, since it copies the state, can still forward calls to the members.
             guessed = self._guess(reference) if self._host.waits else None
@@ -328,6 +333,29 @@ class EtcdDirectory:
             self._unchecked.pop(reference, None)
             self._remember(reference, view.live.get(answer.life))
         return self.known_home(reference) or answer.waits or "the members are changing"
+
+    @property
+    def _doubt(self) -> str:
+        """The reason why this node must not call the other members yet, or an empty string if it may call them.
+
+        The directory's keys may have been copied from another cluster. The members in those keys would then belong to
+        that other cluster, and this node must not work with them. Normally they would refuse its calls, because each
+        call carries a membership token that identifies the caller's cluster. But nodes of earlier releases do not check
+        these tokens. So this node waits if the keys list such a node.
+
+        The wait ends after one lease duration, since nobody renews copied keys, and they expire within that time. It
+        ends earlier if another member vouches for the keys (`View.vouch`), which proves that they are not a copy.
+        """
+        if (
+            self._was_settled
+            or self._view.blind_until is None
+            or MEMBERSHIP_TAG not in self._host.info.capabilities.tags
+        ):
+            return ""
+        for member in self._view.live.values():
+            if MEMBERSHIP_TAG not in member.info.capabilities.tags:
+                return f"{member.info.id} runs an earlier release, and has not shown yet that it uses this directory"
+        return ""
 
     def _guess(self, reference: AddressableReference) -> NodeId | None:
         """Guess the actor's node when the owner of its directory partition cannot be asked, and cache the guess.
@@ -391,7 +419,7 @@ class EtcdDirectory:
         gets_share = len(self._view.live) <= PARTITIONS and self._host.info.capabilities.addressable_types
         if self._view.needs_terms or (gets_share and not self.partitions.tables):
             return "it has not got its partitions yet"
-        return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), "")
+        return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), self._doubt)
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
         """Give up this node's right to run the actor, and tell the node that owns the actor's directory partition.
