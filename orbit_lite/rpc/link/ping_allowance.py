@@ -77,3 +77,7 @@ class PingAllowance:
         if self._rations:
             self._last = _LastPing.COUNTED
             self._answers = answers
+
+
+#: Connections without limits or rations share this until their first PING, so that an idle one takes less memory.
+UNUSED = PingAllowance(None, rations=False)
