@@ -67,9 +67,15 @@ async def upstream():
 
 
 @pytest.mark.parametrize(("page", "code"), list(programs_with_services()))
-async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, upstream, page, code):
+async def test_a_service_of_a_page_has_no_finding(reader, monkeypatch, upstream, request, *, page, code):
     monkeypatch.setenv("TOKEN", "sesame")
     monkeypatch.setenv("DATABASE_URL", "sqlite:///visits.db")
+    if "psycopg" in code:
+        postgres = request.getfixturevalue("postgres")
+        postgres.sql("CREATE TABLE IF NOT EXISTS visits ()")
+        monkeypatch.setenv("DATABASE_URL", postgres.url)
+    for name, value in {"NAME": "alone", "NODE_PORT": "0", "NEW_CLUSTER": "1"}.items():
+        monkeypatch.setenv(name, value)
     generate_imported_packages(reader, page, code)
     monkeypatch.syspath_prepend("src")  # as if a page's package were installed
     names = load(code.replace("50052", str(upstream.port)))

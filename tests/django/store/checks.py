@@ -175,7 +175,7 @@ def test_each_async_task_has_its_own_thread_and_closes_its_connection(node, monk
     monkeypatch.setattr(DatabaseWrapper, "close", note_and_close)
     results = [tasks.meet.enqueue(), tasks.meet.enqueue()]
     assert [finished(result).status for result in results] == ["SUCCESSFUL"] * 2
-    assert len(closed) == 2
+    assert len(closed - {None}) == 2  # Django also closes a wrapper that has not connected
 
 
 @virtual_time

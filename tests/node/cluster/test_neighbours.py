@@ -110,7 +110,8 @@ async def test_a_namesake_of_another_cluster_at_a_members_address_runs_no_call(
         [balance] = await credit_all(first, 1)
         await second.drain()
         await second.stop()
-        namesake = await start_in("theirs", "b", port=port)
+        founder = await start_in("theirs", "c")  # a lone founder would stop, because our cluster counts it
+        namesake = await start_in("theirs", "b", founder, port=port)
         await ready(namesake)
         await assert_refused(first, second.node_id, "meant for another node")
         assert await credit_all(client, 1) == {balance + 1}

@@ -138,7 +138,7 @@ async def test_callers_get_the_reason_once_no_member_serves_the_type(start):
     if old.config.raft:
         await until(lambda: len(old.consensus.core.configuration.voters) == 3)
     await old.drain()
-    await until(lambda: len(new[0].directory.hosts_of("Account")) == 2)
+    await until(lambda: all(len(node.directory.hosts_of("Account")) == 2 for node in new))
     with pytest.raises(ClusterError, match=r"removes `state\.fax`"):  # a usual call would retry until its timeout
         async with Channel.from_url(new[0].url) as channel:
             await ActorPeer(channel).invoke(write_call(ACCOUNT, "credit", "[]"), timeout=60)
@@ -153,7 +153,8 @@ async def test_a_member_that_refuses_one_type_still_serves_another_for_its_refus
     first.register(version("Page", Before))
     with pytest.raises(ClusterError):
         await first._wiring.deploys.check("Page")
-    await until(lambda: all(len(first.directory.hosts_of(name)) == 1 for name in ("Account", "Page")))
+    for node in first, second:  # either may place an actor
+        await until(lambda node=node: all(len(node.directory.hosts_of(name)) == 1 for name in ("Account", "Page")))
     assert [await credit_all(first, name, 12) for name in ("Account", "Page")] == [{1}, {1}]
 
 

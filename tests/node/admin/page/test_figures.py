@@ -84,6 +84,7 @@ async def test_a_steps_call_with_an_idempotency_key_counts_for_its_method(visito
             await node.actor(Parcel, 1).trace()
         await visitor.open(node.http_url)
         await visitor.sees("#methods", "Parcel.track")
+        await visitor.sees("#methods", "Parcel.trace")
         await visitor.wait("[...methods.rows].every(row => row.cells[1].textContent === '1')")
         failed = {name: cells[2] for name, cells in (await visitor.methods()).items()}
     assert failed == {"Parcel.trace": "1", "Parcel.track": "1"}
