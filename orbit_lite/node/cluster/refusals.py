@@ -65,4 +65,5 @@ class RefusalWatch:
         left = [name for name in refused if any(name in served_by(other) for other in others)]
         if (refused, left) != (node._refused_types, node._left_to_others):
             node._refused_types, node._left_to_others = refused, left
+            self._deploys.left_to_others = left
             self._membership.tell()

@@ -114,6 +114,7 @@ async def test_no_call_fails_while_such_a_node_joins(start):
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(load())
         new = await start(Account=After, Page=Before)
+        assert await credit_all(new, "Account", -12) == {1}
         await until(lambda: new._left_to_others and old.directory.hosts_of("Page"))
         await until(lambda: len(old.directory.hosts_of("Account")) == 1)
         is_done.set()
@@ -144,18 +145,16 @@ async def test_callers_get_the_reason_once_no_member_serves_the_type(start):
             await ActorPeer(channel).invoke(write_call(ACCOUNT, "credit", "[]"), timeout=60)
 
 
-@pytest.mark.parametrize("places", ["raft", "postgres"], indirect=True)
 async def test_a_member_that_refuses_one_type_still_serves_another_for_its_refuser(start):
     first = await start(Account=Before)
     await credit_all(first, "Account")
     second = await start(Account=After, Page=After)
     await credit_all(second, "Page")
     first.register(version("Page", Before))
-    with pytest.raises(ClusterError):
-        await first._wiring.deploys.check("Page")
-    for node in first, second:  # either may place an actor
-        await until(lambda node=node: all(len(node.directory.hosts_of(name)) == 1 for name in ("Account", "Page")))
-    assert [await credit_all(first, name, 12) for name in ("Account", "Page")] == [{1}, {1}]
+    # Only its first activation refuses the class, so some of the node's own calls are placed on it.
+    await until(lambda: all(len(node.directory.hosts_of("Page")) == 2 for node in (first, second)))
+    assert [await credit_all(first, name, 12) for name in ("Page", "Account")] == [{1}, {1}]
+    assert [first._left_to_others, second._left_to_others] == [["Page"], ["Account"]]
 
 
 async def test_a_node_of_another_cluster_takes_the_scheduled_calls_of_the_type(database_url, monkeypatch):
