@@ -63,7 +63,8 @@ ON_OLDEST = f"((quick or (pypy and not same_everywhere)) and {SHORT})"
 NETWORK = paths("""_base/test_deep_json.py _base/test_json_text.py codec converters etcd grpcio http2 model raft rpc
     services/connection services/raft services/test_*.py services/transactions storage testing/check
     testing/test_strategies.py""")
-NETWORK_LAWS = "tests/laws --ignore=tests/laws/values"
+#: Its cheap laws. `exhaustive` and `pypy` run the slow ones on the same files, in the full wheel.
+NETWORK_LAWS = f"-m 'not (slow or {OWN})' tests/laws --ignore=tests/laws/values"
 #: Tests that pass through fast paths.
 FAST_PATHS = paths("""_base/runtime _base/test_deep_json.py _base/test_json_text.py actors/calls actors/scheduled
     actors/stalls actors/test_*.py actors/transactions actors/turns actors/values actors/wire
