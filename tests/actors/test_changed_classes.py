@@ -241,6 +241,7 @@ async def test_a_member_that_has_left_its_union_is_never_read_as_another():
     assert (set(seen.values()), reported) == ({REFUSED}, seen.keys() - {"outcome"})
 
 
+@pytest.mark.slow
 async def test_of_two_members_with_the_same_fields_the_stamp_names_one_and_nothing_else_does():
     change = Change(CENTS(5), CENTS(5), after=sale("cents", name="Refund"))
     assert await deploy(change) == (dict.fromkeys(PLACES, CENTS(5)), set())
@@ -248,6 +249,7 @@ async def test_of_two_members_with_the_same_fields_the_stamp_names_one_and_nothi
     assert {seen[place] for place in ("state", "item", "event", "later", "step")} == {REFUSED}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("price", [Decimal("1.5"), "1.5"])
 async def test_a_field_that_joins_a_union_with_text_keeps_its_type(price, caplog):
     _log_doubt.cache_clear()
@@ -259,6 +261,7 @@ async def test_a_field_that_joins_a_union_with_text_keeps_its_type(price, caplog
     assert "stays plain JSON in Sale.price" in caplog.text
 
 
+@pytest.mark.slow
 async def test_an_upgrade_that_keeps_the_names_applies_once_or_pauses_the_run():
     upgrades = (renaming("cents", "cents"),)
     change = Change(CENTS(5), CENTS(500), upgrades, had=upgrades)

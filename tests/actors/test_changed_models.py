@@ -101,6 +101,7 @@ def test_add_a_field_without_a_default(make):
     assert Saved(old(cents=5)).read(new, lambda fields: fields["value"].update(tax=1)) == new(cents=5, tax=1)
 
 
+@pytest.mark.slow
 async def test_give_a_field_a_type_that_its_values_do_not_fit(make):
     old = make(cents=(str, ""))(cents="five")
     assert await deploy(Change(old, make(cents=INT)())) == (everywhere(REFUSED), PLACES.keys())
@@ -113,6 +114,7 @@ async def test_widen_to_a_union(make):
     assert await deploy(Change(sale, sale, after=make("Closed", reason=INT))) == (everywhere(sale), set())
 
 
+@pytest.mark.slow
 async def test_narrow_a_union(make):
     sale = make(cents=INT)(cents=5)
     closed = make("Closed", cents=INT)(cents=5)
@@ -122,6 +124,7 @@ async def test_narrow_a_union(make):
     assert reported == PLACES.keys() - {"taken", "untaken", "outcome"}
 
 
+@pytest.mark.slow
 async def test_rename_a_class(make):
     old = make("Deal", cents=INT)(cents=5)
     new = make("Purchase", cents=INT)(cents=5)

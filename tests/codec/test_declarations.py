@@ -189,6 +189,7 @@ def _try_all(pool: DescriptorPool, names: list[str]) -> None:
             decode(cls, b"\x08\x01\x12\x00\x1a\x02\x08\x01")
 
 
+@pytest.mark.slow
 @given(data=st.data())
 def test_a_damaged_file_is_refused_or_can_be_used(pool: DescriptorPool, data: st.DataObject) -> None:
     """Wrong bytes in a real descriptor damage names, numbers, types, labels and indices alike."""

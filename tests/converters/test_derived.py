@@ -129,6 +129,7 @@ def test_a_program_may_still_subclass_a_converter():
     assert Mine().from_proto(proto=Mine.to_proto(value=vote)) == vote
 
 
+@pytest.mark.slow
 def test_a_converter_finds_those_of_its_fields_in_a_process_that_has_not_imported_them():
     program = "from orbit_lite.node.admin.status.reports import NodeViewConverter; NodeViewConverter._pairing()"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -82,6 +82,7 @@ async def test_more_data_than_a_message_holds_arrives_whole_and_an_unread_watch_
         assert [event.value for event in await watch.next_batch()] == [None] * 17
 
 
+@pytest.mark.slow
 async def test_a_watch_catches_up_where_etcd_cuts_larger_fragments_than_a_message_holds(
     program: str, tmp_path: Path
 ) -> None:
@@ -112,6 +113,7 @@ async def test_a_mirror_follows_its_prefix(etcd: Etcd) -> None:
         assert (mirror, mirror.revision) == (await etcd.get_prefix("a/"), revision)
 
 
+@pytest.mark.slow
 async def test_a_mirror_catches_up_after_a_compaction_and_after_the_loss_of_all_data(
     program: str, tmp_path: Path
 ) -> None:

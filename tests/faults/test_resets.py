@@ -27,6 +27,7 @@ def ids(count: int) -> Iterator[int]:
     return iter(range(1, 2 * count, 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/test.Target/Hang", "/test.Target/Stubborn", "/test.Target/Echo"])
 async def test_rapid_reset_ends_the_connection_and_starts_no_crowd(serve: Serve, path: str) -> None:
     attacked = await serve()

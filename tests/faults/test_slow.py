@@ -49,6 +49,7 @@ async def open_connections(attacked: Attacked, count: int) -> None:
 # ---------------------------------------------------------------- begun and not completed
 
 
+@pytest.mark.slow
 async def test_many_connections_that_say_nothing_are_closed_in_time(serve: Serve) -> None:
     attacked = await serve(http2=SHORT_TIMES)
     for _ in range(CONNECTIONS):
@@ -135,6 +136,7 @@ async def test_a_slow_frame_is_read_if_it_comes_in_time(serve: Serve) -> None:
     assert (await peer.next(PING)).payload == b"12345678"
 
 
+@pytest.mark.slow
 async def test_half_open_connections_of_all_kinds_at_once(serve: Serve) -> None:
     attacked = await serve(http2=SHORT_TIMES)
     begun: list[Callable[[Peer], bytes]] = [
@@ -271,6 +273,7 @@ async def test_waiting_calls_start_when_the_answers_before_them_are_taken(serve:
             ended.add(got.stream_id)
 
 
+@pytest.mark.slow
 async def test_a_window_that_opens_byte_by_byte_keeps_its_own_handler_only(serve: Serve) -> None:
     attacked = await serve(stall_timeout=10 * SHORT)
     peer = await attacked.connect(settings=[(0x4, 1)])
@@ -326,10 +329,12 @@ async def growth(alone: Alone, settings: list[tuple[int, int]], *, window: int) 
     return most
 
 
+@pytest.mark.slow
 async def test_answers_that_cannot_be_sent_take_bounded_memory(alone: Alone) -> None:
     assert await growth(alone, [(0x4, 0)], window=0) <= LARGEST_GROWTH
 
 
+@pytest.mark.slow
 async def test_a_socket_that_is_not_read_takes_bounded_memory(alone: Alone) -> None:
     large = (1 << 31) - 1
     assert await growth(alone, [(0x4, large)], window=large - 65_535) <= LARGEST_GROWTH

@@ -38,6 +38,7 @@ def run(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_nothing_changes_before_install_which_refuses_to_replace_grpcio(run):
     program = """
         import importlib.metadata, sys

@@ -235,6 +235,7 @@ def objects():
 MORE_ANCESTORS = {"aio context": {"aio.ServicerContext", "ABC", "Generic"}, "requests": {"ABC"}}
 
 
+@pytest.mark.slow
 def test_objects_are_instances_of_the_same_classes(objects):
     for name, their_object in objects[theirs].items():
         added = MORE_ANCESTORS.get(name, set())

@@ -130,6 +130,7 @@ def test_an_attack_ends_the_connection_with_its_word(server: Wire, name: str) ->
     assert server.sent[-1].payload[8:] == word.encode()
 
 
+@pytest.mark.slow
 def test_small_data_that_nobody_reads_is_bounded_by_the_window_alone(wire: Callable[..., Wire]) -> None:
     """It is legal traffic as long as flow control allows it, whatever the size of its pieces (RFC 9113 §5.2)."""
     server = wire(config=Http2Config(stream_window=100_000))
@@ -298,6 +299,7 @@ def test_clients_answer_all_pings_that_are_read(client: Wire) -> None:
 # ---------------------------------------------------------------- traffic that makes sense
 
 
+@pytest.mark.slow
 def test_pings_that_measure_our_data_are_welcome(server: Wire) -> None:
     """One for every frame of ours, and WINDOW_UPDATEs for stream and connection (gRFC A9)."""
     (head,) = server.give(server.headers(1, end=True))
@@ -320,6 +322,7 @@ def test_a_ping_after_each_answer_is_welcome_even_if_all_answers_are_errors(serv
         assert not server.connection.has_failed
 
 
+@pytest.mark.slow
 def test_many_small_messages_that_are_read_are_welcome(server: Wire) -> None:
     connection = server.connection
     serve(server, server.headers(1))

@@ -172,6 +172,7 @@ async def test_the_guide_serves_and_calls_with_mutual_tls(nginx, reserve_port, t
     assert printed.splitlines() == [b"called by CN=till"] * 5
 
 
+@pytest.mark.slow
 async def test_a_draining_raft_leader_finishes_its_write_although_nginx_dials_for_each_call(
     tmp_path, reserve_port, monkeypatch
 ):

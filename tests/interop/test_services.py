@@ -255,6 +255,7 @@ async def test_a_node_is_administered(node: OrbitNode, messages: Messages) -> No
         assert drained.finished_calls == 0
 
 
+@pytest.mark.slow
 async def test_every_method_of_a_node_understands_an_empty_request(node: OrbitNode) -> None:
     """Nothing crashes, nothing hangs: an answer, or a status that says what is missing."""
     grpc = importlib.import_module("grpc")

@@ -96,6 +96,7 @@ def test_no_setting_shows_the_secret_of_a_token() -> None:
     assert "bbbb" not in str(caught.value)
 
 
+@pytest.mark.slow
 @signs
 async def test_programs_form_a_cluster_by_a_token(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True, "cluster_id": "shop"}
@@ -115,6 +116,7 @@ async def test_a_token_of_another_cluster_says_which_option_is_missing(tmp_path:
             await second.start()
 
 
+@pytest.mark.slow
 @signs
 async def test_a_node_that_was_not_invited_as_a_voter_gets_no_vote_and_no_authority(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True}
@@ -131,6 +133,7 @@ async def test_a_node_that_was_not_invited_as_a_voter_gets_no_vote_and_no_author
         assert not (tmp_path / "2" / "authority.pem").exists()
 
 
+@pytest.mark.slow
 @signs
 async def test_a_node_that_goes_on_alone_in_a_new_cluster_lets_others_in(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "node_id": "node-1", "data_dir": tmp_path / "1", "secure": True}
@@ -177,6 +180,7 @@ def authorities_of(node: OrbitNode) -> frozenset[object]:
     return node.protection.credentials.authorities
 
 
+@pytest.mark.slow
 @signs
 async def test_a_node_joins_by_a_file_that_says_everything(founder: OrbitNode, tmp_path: Path) -> None:
     operator = await credentials(founder, tmp_path / "ann.pem", "operator")
@@ -211,6 +215,7 @@ async def test_a_name_that_begins_like_a_token_can_be_revoked(founder: OrbitNode
         assert await client.revoke("ORB1-shop") == 1
 
 
+@pytest.mark.slow
 @signs
 async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNode, tmp_path: Path) -> None:
     shown = await credentials(founder, tmp_path / "ann.pem", "operator")
@@ -233,6 +238,7 @@ async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNo
             await founder.pool.reserve(stolen.url).connect()
 
 
+@pytest.mark.slow
 @signs
 async def test_calls_end_well_when_the_old_authority_goes(
     founder: OrbitNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -259,6 +265,7 @@ async def test_calls_end_well_when_the_old_authority_goes(
             told = f"{caught.value} {caplog.text}"
 
 
+@pytest.mark.slow
 @signs
 async def test_after_a_refusal_the_folder_serves_for_a_new_cluster(founder: OrbitNode, tmp_path: Path) -> None:
     wrong = (await founder.invite()).replace("-", "-a", 2).replace("-a", "-", 1)
@@ -279,6 +286,7 @@ async def test_a_node_that_missed_a_new_authority_comes_back_by_a_token(founder:
     assert Certificates(config, NodeId("node-2")).standing is Standing.INVITED
 
 
+@pytest.mark.slow
 @signs
 async def test_a_cluster_that_was_off_for_long_starts_again(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True, "data_dir": tmp_path, "node_id": "node-1"}
@@ -296,6 +304,7 @@ async def test_a_cluster_that_was_off_for_long_starts_again(tmp_path: Path) -> N
         await OrbitNode(new_cluster=True, **settings).start()
 
 
+@pytest.mark.slow
 @signs
 async def test_a_node_that_was_away_too_long_comes_back_by_a_token(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True}
@@ -347,6 +356,7 @@ async def test_a_node_keeps_its_addresses_when_an_operator_renews_its_file(found
         await channel.connect()
 
 
+@pytest.mark.slow
 @signs
 async def test_a_client_that_missed_two_rotations_can_still_connect(founder: OrbitNode, tmp_path: Path) -> None:
     operator = await credentials(founder, tmp_path / "ann.pem", "operator")
@@ -362,6 +372,7 @@ async def test_a_client_that_missed_two_rotations_can_still_connect(founder: Orb
         assert channel.is_connected
 
 
+@pytest.mark.slow
 @signs
 @pytest.mark.parametrize("is_applied", [False, True])
 async def test_a_change_of_certificates_counts_once_if_the_leader_leaves_it_unanswered(

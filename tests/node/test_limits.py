@@ -297,6 +297,7 @@ async def test_a_result_larger_than_an_entry_and_a_message_arrives_on_every_way(
         assert await call(home, "changes") == 6
 
 
+@pytest.mark.slow
 async def test_calls_with_large_results_that_arrive_together_all_commit(ways: list[Any]) -> None:
     before = await call(ways[0], "changes")
     results = await asyncio.gather(*(call(ways[2], "give", 40_000) for _ in range(200)))

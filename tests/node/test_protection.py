@@ -76,6 +76,7 @@ async def refusal(channel: Channel, path: str) -> str:
     return ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("roles", ["", "client", "operator", "node", "voter+node", "client+operator"])
 @pytest.mark.usefixtures("authority")  # skips where nothing signs
 async def test_each_identity_may_call_what_the_table_says(tmp_path: Path, roles: str) -> None:

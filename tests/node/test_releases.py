@@ -89,6 +89,7 @@ async def test_a_node_that_starts_beside_an_old_one_gives_up_its_work_and_says_w
     assert any(ADVICE in problem for problem in new.readiness().problems)
 
 
+@pytest.mark.slow
 async def test_an_old_node_that_starts_later_stops_nobody_and_is_reported_while_it_runs(start, caplog):
     new = await start("new")
     await asyncio.sleep(0.05)  # uptimes travel in whole milliseconds

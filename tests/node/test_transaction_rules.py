@@ -231,6 +231,7 @@ async def test_a_doomed_attempt_unwinds_past_except_exception(node):
         assert await balances(node, *orders[0]) == [2, 2]
 
 
+@pytest.mark.slow
 async def test_a_listed_error_is_the_actors_answer_whatever_its_class(node, client):
     for kind in LISTED:
         EFFECTS.clear()

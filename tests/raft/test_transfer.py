@@ -196,6 +196,7 @@ class Asking(MemoryTransport):
             yield piece
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_busy", [False, True])
 def test_a_node_gets_no_vote_before_it_has_the_whole_state(is_busy: bool) -> None:
     """Otherwise the nodes that have it could leave the cluster. In a busy cluster it never has the latest entry."""

@@ -55,6 +55,7 @@ async def three_members(config=None):
             await members.stop(node)
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_slow_rolling_restart_logs_absences_but_no_warning(logged):
     async with three_members() as members:
@@ -69,6 +70,7 @@ async def test_a_slow_rolling_restart_logs_absences_but_no_warning(logged):
     assert not logged("WARNING")
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_member_that_stays_away_is_named_once_at_each_level_and_then_is_back(logged):
     async with three_members() as members:
@@ -196,6 +198,7 @@ async def test_a_write_that_waits_for_its_member_to_be_added_is_no_first_command
     assert not logged("first command")
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_failure_that_arrives_after_a_partition_has_healed_begins_no_absence(logged):
     async with three_members() as members:

@@ -41,6 +41,8 @@ async def check_jobs(node):
     assert sorted(runs.outside.effects) == ["cup", "new year", "pan", "plate", "plumber", "tap", "yard with rake"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
 @pytest.mark.parametrize("source", ["jobs", "jobs.backup"])
 async def test_jobs_go_on_from_their_folder_or_a_backup(files, source):
     folder = files / source
@@ -60,6 +62,8 @@ async def test_jobs_go_on_from_an_export(files):
         await check_jobs(node)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
 async def test_jobs_go_on_in_postgresql(files, postgres):
     url = await load_dump(files, postgres)
     async with OrbitNode(node_id="one", port=0, directory=url, state=url, actors=[jobs, Household]) as node:

@@ -184,6 +184,8 @@ def test_the_recorded_log_has_packed_entries_that_only_its_tail_holds(commit, fi
     assert any(found.kind == "actors" and found.data[0] == version for found in commands)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", last_in_gate(WITH_SHOP))
 async def test_a_lone_node_goes_on(commit, files):
     async with shop_node(commit, data_dir=files / "lone") as node:
         await check_all(node, commit)
@@ -224,6 +226,8 @@ async def load_dump(files, postgres):
     return f"{postgres.url}?schema={schema}"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", last_in_gate(WITH_SHOP))
 async def test_a_postgresql_schema_goes_on(commit, files, postgres):
     async with shop_node(commit, state=await load_dump(files, postgres)) as node:
         await check_all(node, commit)

@@ -16,6 +16,7 @@ from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite._base.fast import FAST
@@ -168,6 +169,7 @@ def tell() -> Any:
         logging.disable(logging.NOTSET)
 
 
+@pytest.mark.slow
 @needs.fast_paths
 def test_calls_mean_the_same_on_the_fast_paths_and_on_the_plain_ones() -> None:
     plain = subprocess.Popen([sys.executable, "-X", "orbit-plain", "-m", __name__], stdout=subprocess.PIPE, cwd=ROOT)

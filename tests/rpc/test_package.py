@@ -11,6 +11,7 @@ import pytest
 import orbit_lite.rpc
 
 
+@pytest.mark.slow
 def test_threads_pools_and_worker_processes_are_loaded_on_first_use() -> None:
     program = "import sys; from orbit_lite.rpc import Channel, Server; print(*sys.modules)"
     found = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)

@@ -77,6 +77,7 @@ async def watch(server, config=None, delay=0.001, work=0.0):
         return [len(reply.value) async for reply in call]
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(
     st.lists(st.tuples(st.sampled_from([0, 0.9, 1.1, 30.1, 100, 306]), st.sampled_from([1, 300_000])), max_size=3),

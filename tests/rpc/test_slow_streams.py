@@ -351,6 +351,7 @@ async def test_a_silent_client_delays_a_stop_by_what_it_may_lack_and_at_most_by_
         assert round(asyncio.get_running_loop().time()) == seconds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["channel", "pool"])
 @virtual_time
 async def test_loops_that_were_left_by_break_never_hang_a_channel(kind, monkeypatch):

@@ -125,6 +125,7 @@ def test_a_full_run_goes_on_after_a_failed_part_and_fails(tmp_path, failing):
     assert (status, sorted(shown)) == (1, parts)
 
 
+@pytest.mark.slow
 @needs_bash
 def test_ci_calls_those_sessions(sessions, tmp_path):
     gate_status, in_gate = run_ci(tmp_path / "gate", ".ci/run")
@@ -199,6 +200,7 @@ def test_fuzz_says_how_many_tests_have_run_in_its_time(sessions, project, second
     assert re.findall(r"^fuzz: .*", done.stdout, re.MULTILINE) == [f"fuzz: {ran} of 6 tests began within 1800 s"]
 
 
+@pytest.mark.slow
 def test_the_time_for_fuzzing_skips_no_test_of_another_check(project):
     (project / "tests/test_other.py").write_text("def test_other(): pass\n")
     command = [sys.executable, "-m", "pytest", "tests/test_other.py"]

@@ -19,6 +19,7 @@ def test_no_actor_runs_twice_whatever_fails_and_a_seed_repeats_its_run() -> None
     assert run_directory(1) == report
 
 
+@pytest.mark.slow
 def test_a_fleet_agrees_within_two_leases_and_activates_actors_without_etcd() -> None:
     output = CliRunner().invoke(main, ["fleet", "--nodes", "10", "--json"], catch_exceptions=False).stdout
     phases = {phase["name"]: phase for phase in json.loads(output)["phases"]}
@@ -28,5 +29,6 @@ def test_a_fleet_agrees_within_two_leases_and_activates_actors_without_etcd() ->
     assert (phases["all actors start"]["activations"], phases["all actors start"]["etcd_writes"]) == (100, 0)
 
 
+@pytest.mark.slow
 def test_a_second_restore_leaves_no_key_newer_than_etcd() -> None:
     assert not run_directory(745, 5).problem

@@ -68,6 +68,7 @@ def test_rounds_for_reads_leave_the_places_of_all_other_requests_free(monkeypatc
     assert refused == {True}
 
 
+@pytest.mark.slow
 def test_a_failure_is_repeated_with_its_trace(monkeypatch):
     monkeypatch.setattr(stalls, "find_successor", lambda *_: None)
     report = run(LOSS)

@@ -53,6 +53,7 @@ def test_one_seed_is_one_run():
     assert first.digest != other.digest
 
 
+@pytest.mark.slow
 def test_a_broken_rule_shrinks_to_the_programs_that_break_it(monkeypatch):
     """Each rule is taken out once by `nox -t mutation`; this one shows that the checks bite at all."""
 

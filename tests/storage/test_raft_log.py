@@ -64,6 +64,7 @@ def test_a_second_process_or_store_is_kept_out(tmp_path: Path) -> None:
     SqliteLogStore.open(tmp_path).close()
 
 
+@pytest.mark.slow
 def test_the_lock_goes_with_a_killed_process(tmp_path: Path) -> None:
     program = "import sys, time; from orbit_lite.storage import SqliteLogStore as S\n"
     program += "store = S.open(sys.argv[1]); print('open', flush=True); time.sleep(600)"
@@ -78,6 +79,7 @@ def test_the_lock_goes_with_a_killed_process(tmp_path: Path) -> None:
         SqliteLogStore.open(tmp_path / "store", create=False).close()
 
 
+@pytest.mark.slow
 def test_another_program_in_the_database_is_kept_out_and_keeps_us_out(tmp_path: Path) -> None:
     with SqliteLogStore.open(tmp_path) as store:
         store.save(entries=[entry(1)])
@@ -146,6 +148,7 @@ def test_an_impossible_directory_is_reported(tmp_path: Path) -> None:
         SqliteLogStore.open(tmp_path / "file" / "store")
 
 
+@pytest.mark.slow
 def test_a_large_snapshot_is_never_held_as_a_whole(tmp_path: Path) -> None:
     tracemalloc = pytest.importorskip("tracemalloc", reason="PyPy does not count its memory")
     piece, count = bytes(range(256)) * 1024, 120

@@ -205,6 +205,7 @@ def test_a_coordinator_that_was_taken_for_dead_cannot_commit_any_more(worlds: ty
     assert (world.outcome, balances(world)) == ("aborted", NOTHING)
 
 
+@pytest.mark.slow
 def test_a_node_finishes_hundreds_of_transactions_of_a_dead_one(worlds: type[World]) -> None:
     async def story(world: World) -> None:
         n1, number = world.nodes["n1"], 300

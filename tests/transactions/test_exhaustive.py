@@ -35,6 +35,7 @@ def _quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
+@pytest.mark.slow
 def test_no_single_fault_breaks_a_transaction(worlds: type[World], single_faults: Faults) -> None:
     outcomes = {worlds({step: fault}, memory=0).run().outcome for step, fault in single_faults()}
     assert outcomes == {"committed", "aborted", "in doubt"}

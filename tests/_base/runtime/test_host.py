@@ -70,6 +70,7 @@ async def test_exactly_the_marked_parts_fail_and_say_what_they_lack(lacking, tmp
     await check_column([sys.executable, PROGRAM], lacking, tmp_path)
 
 
+@pytest.mark.slow
 def test_servers_can_be_imported_without_mmap():
     program = "import sys; sys.modules['mmap'] = None; from orbit_lite.rpc import AsgiServer, Server"
     assert subprocess.call([sys.executable, "-c", program]) == 0

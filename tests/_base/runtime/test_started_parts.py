@@ -52,6 +52,7 @@ def test_a_part_serves_and_stops_after_chroot(part, tmp_path):
     assert "unable to open" not in log
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments", ["'localhost', 1", "'127.0.0.1', 1, ssl=True", "'127.0.0.1', 1, proxy='localhost:2'"]
 )

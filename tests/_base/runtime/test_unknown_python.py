@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import asyncio, sys
 name, sys.implementation.name = sys.implementation.name, "other"
@@ -32,6 +34,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 def test_calls_work_with_real_futures_and_no_method_counts_as_pure():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")

@@ -180,6 +180,7 @@ async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeyp
     await asyncio.gather(*launches)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waiting", [0, 150], ids=["only strain", "backlog"])
 @pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
 @virtual_time

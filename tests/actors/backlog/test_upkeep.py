@@ -155,6 +155,7 @@ async def test_upkeep_does_not_grow_with_the_waiting_runs(node, method, runs):
     assert 0 < counts["dormant read"] <= 33 * 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "restart"])
 def test_the_runs_with_dormant_recoveries_of_a_dead_node_go_on_as_soon_as_timed_runs(monkeypatch, fault):
     async def seconds_to_recover(cluster):
@@ -189,6 +190,7 @@ async def test_the_runs_of_a_node_that_is_cut_off_get_other_nodes(cluster):
     assert executions["n1"] + executions["n3"] == 90
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_single_lost_run_is_found_among_many(node):
     await launch(node, "buy", range(200))
@@ -292,6 +294,7 @@ async def test_a_backlog_slows_only_the_launches_of_its_own_type(node, method):
     assert counts["rounds"] > 200
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_step_launches_beside_a_backlog_of_the_same_type(node):
     await launch(node, "buy", range(120))
@@ -303,6 +306,7 @@ async def test_a_step_launches_beside_a_backlog_of_the_same_type(node):
     assert len(begun) == 50
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_runs_that_wake_give_way_to_a_backlog(node):
     await launch(node, "nap", range(200, 250))

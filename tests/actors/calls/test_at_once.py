@@ -191,6 +191,7 @@ async def story(make: Callable[..., ActorSystem], way: Way, calls: list[tuple[st
         return told
 
 
+@pytest.mark.slow
 @given(st.lists(CALLS, max_size=12))
 def test_both_ways_tell_the_same_story(
     durable_world: tuple[Callable[..., ActorSystem], object], calls: list[tuple[str, str]]
@@ -245,6 +246,7 @@ async def passed_on(system: ActorSystem, way: str, answers: list[str]) -> list[o
     return told
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(ANSWERS), max_size=5))
 @needs.fast_paths
 def test_both_ways_pass_a_call_on_alike(

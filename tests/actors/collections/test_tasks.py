@@ -277,6 +277,7 @@ class Upload:
     status: str = "running"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["raft", "postgres"])
 async def test_the_change_reaches_every_store(request, tmp_path, store):
     @actor("Uploads")

@@ -244,6 +244,7 @@ async def test_a_run_names_the_paused_queue_of_its_call():
         assert "the call of `limited` is queued: the queue 'q' is paused" in (await run.status()).problem
 
 
+@pytest.mark.slow
 @pytest.mark.real_loop
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3"])
 def test_the_limit_holds_across_a_crash(victim):

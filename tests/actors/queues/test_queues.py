@@ -117,6 +117,7 @@ async def test_a_backlog_beyond_memory_keeps_its_order():
     assert seen.order == "".join(keys)
 
 
+@pytest.mark.slow
 async def test_the_runs_of_one_turn_keep_their_order():
     cls, keys = jobs(Queue("q", concurrency=1), seen := Seen()), "".join(map(chr, range(256, 366)))
     async with MemoryNode(actors=[cls]) as node:

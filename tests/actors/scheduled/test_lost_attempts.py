@@ -222,6 +222,7 @@ async def test_a_method_that_only_transacts_is_never_parked(cluster, delay):
     assert await outcome(cluster, "a") == ([1], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [step * 0.0005 for step in range(16)])
 @virtual_time
 async def test_a_callees_saved_failure_parks_the_call_even_if_a_crash_has_lost_its_stop(cluster, times, delay):
@@ -237,6 +238,7 @@ async def test_a_callees_saved_failure_parks_the_call_even_if_a_crash_has_lost_i
     assert await outcome(cluster, "a") == ([1], ["parked"])
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_repeating_call_that_is_cut_off_after_its_transaction_waits_for_its_next_time(cluster):
     assert await crash(cluster, "transact_first", every="10m") == ([1], ["waits"])
@@ -249,6 +251,7 @@ def three():
     return cluster_of(3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 @virtual_time
 async def test_the_calls_count_once_whichever_node_crashes(three, victim):
@@ -261,6 +264,7 @@ async def test_the_calls_count_once_whichever_node_crashes(three, victim):
     assert [await outcome(three, key) for key in keys] == [([1, 2], [])] * len(keys)
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_scheduled_calls_due_time_outlasts_a_crash_and_a_retry(cluster, times):
     assert await crash(cluster, "note_time", every="10m") == ([], [""])

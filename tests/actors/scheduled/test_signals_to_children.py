@@ -75,6 +75,7 @@ async def test_each_kind_of_step_reaches_a_new_child(cluster, kind, method):
     assert all(await asyncio.gather(*(cluster.actor(Order, key).fulfil(kind, method) for key in range(10))))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0, 0.005, 0.02])
 @pytest.mark.parametrize("victim", ["n1", "n2", "n3"])
 @virtual_time

@@ -65,6 +65,7 @@ async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog, monke
     assert gil.gil_problem().startswith("the step 'parse' of ")
 
 
+@pytest.mark.slow
 @pytest.mark.real_loop
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="only in CPython does `sum` keep the GIL")
 async def test_a_delay_is_forgotten_once_the_loop_is_on_time(caplog, monkeypatch):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.model import AddressableReference
@@ -55,6 +57,7 @@ async def test_an_unused_claim_leaves_no_record() -> None:
     assert machine.state.record(actor_to_text(ACTOR)) is None
 
 
+@pytest.mark.slow
 async def test_an_unused_claim_deletes_no_state() -> None:
     _, here, there = two_nodes()
     claims = await claimed_early(here)

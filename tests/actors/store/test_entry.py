@@ -61,6 +61,7 @@ def in_protobuf(told):
     return lite.RecordsCommit(changes, told.transaction, told.result, told.begun, nested=nested)
 
 
+@pytest.mark.slow
 @given(
     few(COMMIT),
     st.tuples(few(TEXT), few(TEXT), few(UPDATE)),

@@ -186,6 +186,7 @@ async def counts(cluster, key, courier="Courier"):
     return [await method_of(cluster, kind, "count", key)() for kind in (courier, "Depot")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("way", "kind", "method"),
     [
@@ -272,6 +273,7 @@ def without_depots():
     return MemoryCluster(actors=[Courier, Office, Order])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workflow_name", ["by_call", "by_transaction"])
 @virtual_time
 async def test_a_step_waits_until_a_node_hosts_the_inner_actor(without_depots, workflow_name):

@@ -123,6 +123,7 @@ def written(records: Any) -> list[int]:
     return [] if state is None else json.loads(state)["seen"]
 
 
+@pytest.mark.slow
 @settings(max_examples=2 * settings().max_examples)
 @given(st.lists(PLANS, min_size=1, max_size=8), st.lists(SECONDS, min_size=1, max_size=8))
 def test_nothing_learned_is_lost_and_nothing_counts_twice(

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotReq
 from uuid import UUID
 from zoneinfo import ZoneInfo, available_timezones
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -289,6 +290,7 @@ async def write_and_restart(drawn, folder):
             assert await node.actor(cls, "a").look() == expected
 
 
+@pytest.mark.slow
 @settings(max_examples=settings.default.max_examples // 5, suppress_health_check=list(HealthCheck))
 @given(st.lists(cases(), min_size=20, max_size=20))  # several, since starting a node takes longer than all else
 def test_a_value_comes_back_alike_or_is_refused_by_its_field(drawn):

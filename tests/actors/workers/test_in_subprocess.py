@@ -127,6 +127,7 @@ async def until_waiting(run):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.pypy
 @pytest.mark.systems
 async def test_one_worker_runs_functions_of_all_kinds(node):
@@ -161,6 +162,7 @@ async def test_a_step_returns_from_a_worker_what_it_returns_from_a_thread(node):
         assert repr(await step(node, function)) == repr(expected)
 
 
+@pytest.mark.slow
 @needs.fork
 async def test_the_lines_of_forked_children_arrive_whole_before_the_result(node, caplog):
     assert await step(node, functions.log_in_forks) is None
@@ -184,6 +186,7 @@ async def test_the_end_of_a_worker_loses_nothing_that_it_has_printed(node, capfd
     assert capfd.readouterr().out == "half a line"
 
 
+@pytest.mark.slow
 def test_a_worker_has_the_flags_of_its_interpreter(pytestconfig):
     program = (
         "import asyncio, orbit_lite; from tests.actors.workers.functions import flags; "
@@ -193,6 +196,7 @@ def test_a_worker_has_the_flags_of_its_interpreter(pytestconfig):
     assert output.strip() == b"[2, 1, 1, 0]"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "value", "kept"), [("_MAX_CALLS", 2, [True, False]), ("_MAX_WORK", 1e-9, [False] * 2)]
 )
@@ -202,6 +206,7 @@ async def test_a_worker_is_replaced_when_it_has_done_its_share(node, monkeypatch
     assert [first == second, second == third] == kept
 
 
+@pytest.mark.slow
 @pytest.mark.systems
 async def test_a_crash_is_retried_with_the_same_key(node, tmp_path, caplog):
     key = await step(node, functions.key_after_crash, tmp_path / "key", retries=1, backoff=0)
@@ -209,11 +214,13 @@ async def test_a_crash_is_retried_with_the_same_key(node, tmp_path, caplog):
     assert "has ended with exit code 3" in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_crash_is_retried_with_the_same_due_time(node, tmp_path):
     due = await step(node, functions.due_after_crash, tmp_path / "due", retries=1, backoff=0)
     assert due == (tmp_path / "due").read_text(encoding="ascii")
 
 
+@pytest.mark.slow
 @needs.signals
 async def test_a_crash_names_its_signal_and_spares_the_neighbour(tmp_path):
     async with node_with(2) as node:
@@ -236,6 +243,7 @@ async def test_a_cancellation_ends_the_worker_with_its_child(node, listener):
     assert await asyncio.to_thread(have_ended, connections)
 
 
+@pytest.mark.slow
 async def test_a_timeout_frees_the_only_worker_even_if_the_step_waits_for_another(node):
     assert await node.actor(Runner, "a").many() == "timed out"
     assert await step(node, abs, -1) == 1
@@ -251,6 +259,7 @@ async def test_the_wait_for_a_worker_does_not_count(node, tmp_path):
     assert await outcome_of(run) == 1
 
 
+@pytest.mark.slow
 async def test_a_drain_leaves_a_waiting_step_to_the_next_node(tmp_path):
     async with node_with(data_dir=tmp_path / "data", new_cluster=True) as node:
         await occupy(node, tmp_path / "gate")
@@ -304,6 +313,7 @@ asyncio.run(in_subprocess(hang_with_child)(int(sys.argv[1]), keeps_gil=sys.platf
 """
 
 
+@pytest.mark.slow
 @pytest.mark.pypy
 @pytest.mark.systems
 def test_a_worker_and_its_child_end_after_kill_9_of_their_parent(listener, pytestconfig):

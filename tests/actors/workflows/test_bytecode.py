@@ -67,6 +67,7 @@ def in_bytecode(function, is_cleanup):
     return {frozenset(line for line in lines if block in lines[line]) for block in found}
 
 
+@pytest.mark.slow
 @given(blocks([*LEAVES, "if a: return b"], FORMS) | blocks(LEAVES, [*FORMS, GROUPS]))
 @example("try:\n await a\nexcept:\n async for b in a:\n" + "  await a\n" * 50 + " raise")  # a long jump
 def test_all_pythons_find_the_same_blocks(body):

@@ -182,6 +182,7 @@ class Shelf:
     async def take(self) -> None: ...
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="it counts no references")
 @virtual_time
 async def test_a_step_that_calls_an_actor_is_freed_without_the_garbage_collector(orbit_node):

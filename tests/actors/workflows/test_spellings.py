@@ -228,6 +228,7 @@ def test_a_shielded_step_runs_once_and_keeps_its_failure():
     assert attempts == ["reserve"]
 
 
+@pytest.mark.slow
 def test_a_step_that_fails_when_it_is_repeated_after_a_crash_raises_the_cancellation():
     async def reserve(_):
         attempts.append("reserve")

@@ -186,6 +186,7 @@ async def test_a_cancellation_waits_for_a_method_that_runs_as_a_step(node):
     assert await run.result() == 1
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_children_run_once_and_give_their_results_and_errors(node):
     async def child(me, number):

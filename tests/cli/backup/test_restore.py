@@ -172,6 +172,7 @@ async def test_one_backup_and_one_command_bring_back_state_clients_and_room_for_
             assert new._wiring.raft._may_vote(two.node_id)
 
 
+@pytest.mark.slow
 async def test_without_keys_a_new_authority_is_made_only_on_request(command, caplog):
     async with founder() as old:
         await old.actor(Account, "ann").credit(7)
@@ -296,6 +297,7 @@ async def test_wrong_keys_and_damage_are_found_and_leave_nothing(command, monkey
     assert "hint: if a backup is damaged, use another backup" in (await command("restore", "damaged", status=1)).err
 
 
+@pytest.mark.slow
 async def test_a_restore_that_was_killed_can_be_run_again(command, monkeypatch):
     async with founder() as old:
         await old.actor(Account, "ann").credit(7)
@@ -465,6 +467,7 @@ async def test_a_restored_cluster_is_paused_unless_the_operator_says_otherwise(c
     assert not (await command(*verb, "backup", "--data-dir", "eager", "--no-paused", "--json")).document["paused"]
 
 
+@pytest.mark.slow
 async def test_a_cluster_on_postgresql_backs_up_its_keys_on_request(command, database_url):
     async with founder(state=database_url) as old:
         await old.actor(Account, "ann").credit(7)

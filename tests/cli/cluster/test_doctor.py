@@ -297,6 +297,7 @@ async def test_a_node_that_cannot_examine_itself_hides_no_other_finding(monkeypa
     assert (found.name, found.error) == (str(node.node_id), "the disk is gone")
 
 
+@pytest.mark.slow
 def test_a_healthy_node_ends_with_0_and_its_findings_are_json_too(
     orbit: Callable[..., Any], node: dict[str, Any]
 ) -> None:

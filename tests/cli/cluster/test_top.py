@@ -37,6 +37,7 @@ def test_a_node_that_does_not_answer_is_an_error(orbit: Orbit) -> None:
     assert orbit("top", "-e", "localhost:1").status == 1
 
 
+@pytest.mark.slow
 async def test_it_goes_on_with_another_node(tmp_path: Path) -> None:
     async with (
         OrbitNode(port=0, data_dir=tmp_path / "1", node_id="one") as one,

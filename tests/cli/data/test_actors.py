@@ -65,6 +65,7 @@ def bank(start: Callable[..., Any], tmp_path_factory: pytest.TempPathFactory) ->
     process.communicate(timeout=20)
 
 
+@pytest.mark.slow
 def test_an_actor_is_shown_with_its_state_and_scheduled_calls_which_can_be_cancelled(orbit: Orbit, bank: str) -> None:
     actor = ("SavedAccount", "alice", "-e", bank)
     assert orbit("invoke", "-e", bank, "SavedAccount", "alice", "credit", 5).status == 0

@@ -182,6 +182,7 @@ async def test_set_repairs_a_state_that_does_not_load_and_keeps_what_the_class_l
         assert await node.actor(Stricter, "ann").read() == "1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["memory", *STORES], indirect=True)
 async def test_the_largest_come_first_and_delete_takes_all_that_an_actor_has(orbit, store):
     async with OrbitNode(port=0, actors=[Purse, Helper], **store) as node:
@@ -218,6 +219,7 @@ async def test_the_largest_come_first_and_delete_takes_all_that_an_actor_has(orb
         assert [one["type"] for one in (await ask("largest", "--json")).document["actors"]] == ["Helper"]
 
 
+@pytest.mark.slow
 async def test_rename_moves_states_rows_calls_and_runs(orbit, store):
     async with OrbitNode(port=0, actors=[Purse, Helper], **store) as node:
         await node.actor(Purse, "ann").fill(3)
@@ -288,6 +290,7 @@ async def test_a_saved_launch_follows_the_renamed_type(orbit, tmp_path):
         assert len([run async for run in node.runs(letter.send)]) == 1
 
 
+@pytest.mark.slow
 async def test_a_rename_that_stops_within_a_large_actor_serves_no_half_and_continues(orbit, tmp_path, monkeypatch):
     async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path) as node:
         await node.actor(Purse, "big").fill(5, 600_000)
@@ -315,6 +318,7 @@ async def test_a_rename_that_stops_within_a_large_actor_serves_no_half_and_conti
         assert (await ask("largest", "--json")).document["actors"][0]["rows"] == 6
 
 
+@pytest.mark.slow
 async def test_calls_that_are_under_way_during_a_rename_take_effect_once(orbit, tmp_path):
     begun, may_end = asyncio.Event(), asyncio.Event()
 
@@ -392,6 +396,7 @@ class Extended(Methods):
         return await super().order(count)
 
 
+@pytest.mark.slow
 async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatch):
     monkeypatch.setattr(sys, "path", [*sys.path])
 

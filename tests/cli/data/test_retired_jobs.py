@@ -35,6 +35,7 @@ async def rename(orbit, node):
     return await asker(orbit, node)("actors", "rename", "post.send", "post.deliver", "--yes")
 
 
+@pytest.mark.slow
 @ON_BOTH_STORES
 async def test_doctor_names_the_missing_types_and_terminate_frees_the_queue(orbit, deploy):
     async with deploy(shop, legacy) as node:
@@ -123,6 +124,7 @@ async def order_until_last_child(node, code, last):
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 @ON_BOTH_STORES
 @pytest.mark.parametrize("last", ["far", "unknown"])
 async def test_a_workflow_goes_on_with_the_same_runs_of_a_renamed_job(orbit, deploy, last):

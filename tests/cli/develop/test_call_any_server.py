@@ -128,6 +128,7 @@ async def test_a_bad_line_is_named_and_nothing_is_sent(ask, line):
     assert "line 2 of --data" in told.err
 
 
+@pytest.mark.slow
 async def test_only_the_servers_limit_on_size_counts(ask):
     request = json.dumps({"content": {"error": {"description": "x" * (17 << 20)}}})
     told = await ask([Echo()], STREAM, "-d", request, config=ServerConfig(max_message_size=20 << 20))
@@ -135,6 +136,7 @@ async def test_only_the_servers_limit_on_size_counts(ask):
     assert "RESOURCE_EXHAUSTED" in (await ask([Echo()], STREAM, "-d", request)).err
 
 
+@pytest.mark.slow
 async def test_a_file_above_the_limit_of_a_message_is_refused_before_the_call(ask, tmp_path):
     echo, file = Echo(), tmp_path / "requests"
     file.write_bytes(b"{}".ljust(16 << 20))

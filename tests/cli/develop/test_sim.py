@@ -84,6 +84,7 @@ def test_sigterm_ends_it_without_a_word(start: Start, jobs: int) -> None:
     assert process.returncode in {128 + signal.SIGTERM, -signal.SIGTERM}
 
 
+@pytest.mark.slow
 def test_helpers_leave_ctrl_c_to_the_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "deaf_machine.py").write_text(
         "import signal\n"

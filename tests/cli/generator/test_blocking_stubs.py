@@ -271,6 +271,7 @@ def test_another_class_keeps_its_name_beside_it(make, declaration, key):
         module.Shop_BlockingStub(None).get(module.M())
 
 
+@pytest.mark.slow
 def test_importing_a_generated_module_loads_no_client():
     program = "import sys, orbit_proto.grpc.health.v1; print([m for m in sys.modules if '.rpc.' in m])"
     loaded = subprocess.check_output([sys.executable, "-c", program], encoding="utf-8")

@@ -98,6 +98,7 @@ def read_by_them(made, parse, value):
     return parse(value, made.theirs("transit.Trip")(), descriptor_pool=made.pool).SerializeToString()
 
 
+@pytest.mark.slow
 @given(data=st.data())
 def test_text_and_json_agree_with_google_in_both_directions(made, transit, pool, data):
     sent = encode(data.draw(protos(transit.Trip)))
@@ -226,6 +227,7 @@ def test_a_newer_peer_packs_a_well_formed_message_of_an_unknown_type():
         to_json(packed)
 
 
+@pytest.mark.slow
 def test_a_drawn_any_may_hold_a_message_of_the_same_module(transit):
     def holds_a_stop(trip):
         return trip.is_set("detail") and isinstance(trip.detail.unpack(), transit.Stop)
@@ -233,6 +235,7 @@ def test_a_drawn_any_may_hold_a_message_of_the_same_module(transit):
     assert smallest(protos(transit.Trip), holds_a_stop, phases=[Phase.generate]).detail.unpack().is_set("id")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tool", ["orbit-lite", "grpcurl"])
 async def test_tools_send_show_and_describe_an_extension_from_a_file_that_the_service_does_not_import(
     made, transit, tool

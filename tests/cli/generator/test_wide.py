@@ -60,6 +60,7 @@ def made(make, nullable):
     return make(SCHEMA, SPARSE, nullable=nullable)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_wide_class_agrees_with_google_protobuf(made, seed):
     made.compare("Wide", seed)

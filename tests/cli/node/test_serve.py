@@ -34,6 +34,7 @@ def test_the_ready_line_tells_machines_where_the_node_is(orbit: Orbit, node: dic
     assert orbit("health", "-e", node["url"]).status == 0
 
 
+@pytest.mark.slow
 @needs.signals
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains_and_ends_the_node(start: Start, orbit: Orbit, number: signal.Signals) -> None:

@@ -234,6 +234,7 @@ def eventually(condition):
         time.sleep(0.05)
 
 
+@pytest.mark.slow
 def test_without_flags_it_serves_health_and_reflection_and_loads_nothing_durable(run, capsys):
     command = run("till:Till").ready()
     url = f"http://127.0.0.1:{command.port}"
@@ -246,12 +247,14 @@ def test_without_flags_it_serves_health_and_reflection_and_loads_nothing_durable
     assert not packages & {"node", "actors", "directory", "raft"}
 
 
+@pytest.mark.slow
 def test_the_users_health_service_is_kept_and_reflection_can_be_turned_off(run):
     command = run("till:Till", "till:sick", "--no-reflection").ready()
     assert (command.health(), command.health("till.Till")) == ("SERVING", "NOT_SERVING")
     assert main(["call", command.about["url"], "list"]) == 1
 
 
+@pytest.mark.slow
 def test_the_arguments_of_an_app_apply_to_all_calls_but_health_checks(run):
     command = run("till:guarded").ready()
     assert command.health() == "SERVING"
@@ -266,6 +269,7 @@ def test_the_arguments_of_an_app_apply_to_all_calls_but_health_checks(run):
         assert main(["call", command.about["url"], what, "-H", "token: 1"]) == 0
 
 
+@pytest.mark.slow
 @in_both_modes
 def test_sigterm_reports_not_serving_frees_the_port_finishes_calls_and_cleans_up(run, mode, threads, tmp_path):
     command = run("till:opened", "-H", 0, *mode).ready()
@@ -327,6 +331,7 @@ def test_sigusr1_logs_the_line_of_each_stuck_handler_in_each_worker(run, service
     assert "secret" not in str(events)
 
 
+@pytest.mark.slow
 def test_a_programs_own_handler_keeps_sigusr1(run):
     command = run("till:with_own_handler").ready()
     command.send_signal(signal.SIGUSR1)
@@ -343,6 +348,7 @@ def test_a_signal_ends_a_start_that_hangs(run, mode):
     assert "ready" not in command.stdout.read()
 
 
+@pytest.mark.slow
 def test_sigterm_during_a_slow_import_is_handled_as_process_1_of_a_container_needs(run, tmp_path):
     (tmp_path / "heavy.py").write_text("import time\nprint('importing')\nwhile True: time.sleep(0.05)", "utf-8")
     command = run("heavy:Model")
@@ -351,6 +357,7 @@ def test_sigterm_during_a_slow_import_is_handled_as_process_1_of_a_container_nee
     assert command.wait(PATIENCE) == 0
 
 
+@pytest.mark.slow
 def test_an_http_call_that_outlasts_the_drain_gets_a_status_and_ends_before_the_clean_up(run, threads):
     command = run("till:opened", "-H", 0, "--drain-timeout", "100ms").ready()
     web = threads.submit(command.http, "/till.Till/Do", "stay")
@@ -360,6 +367,7 @@ def test_an_http_call_that_outlasts_the_drain_gets_a_status_and_ends_before_the_
     assert command.stdout.read().split() == ["left", "closed"]
 
 
+@pytest.mark.slow
 def test_starting_workers_take_one_each_of_the_63_handles_that_windows_can_wait_for(run):
     program = (
         "import multiprocessing.connection as c; wait = c.wait; "
@@ -369,6 +377,7 @@ def test_starting_workers_take_one_each_of_the_63_handles_that_windows_can_wait_
     assert run("till:Till", *WORKERS, launcher=("-c", program)).ready().do("") == "done"
 
 
+@pytest.mark.slow
 @in_both_modes
 def test_a_constructor_that_raises_ends_the_command_and_names_its_line(run, mode, tmp_path):
     (tmp_path / "broken").touch()

@@ -86,6 +86,7 @@ async def test_a_key_is_deleted_only_by_its_lease(connect):
     assert await a.swap("k", 0, b"again", lease)
 
 
+@pytest.mark.slow
 async def test_no_update_is_lost_and_a_follower_sees_each_in_order(connect):
     """Four nodes count to 40, and each also writes a key and deletes it at once, as a node that leaves does."""
     written = []

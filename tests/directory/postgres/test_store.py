@@ -94,6 +94,7 @@ async def test_the_log_stays_short_and_a_node_that_is_too_far_behind_lists_again
     assert {entry.key: entry.value for entry in listed} == {"old": b"old", "k": b"new"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hours", [-8, 8])
 async def test_a_lease_goes_by_the_databases_clock_also_after_that_was_set(connect, postgres, schema, hours):
     holder, follower = await connect(), await connect(lease=4)

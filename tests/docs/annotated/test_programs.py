@@ -10,7 +10,7 @@ import pytest
 
 from orbit_lite.cli.generator import protoc
 
-pytestmark = [pytest.mark.slow, pytest.mark.gate]
+pytestmark = pytest.mark.slow
 
 PROGRAMS = Path(__file__).with_name("programs")
 NAMES = ["habits.py", "moved.py", "specification.py"]
@@ -26,6 +26,7 @@ def python(tmp_path_factory):
     return lambda *words: subprocess.run([sys.executable, *words], cwd=folder, capture_output=True, encoding="utf-8")
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("name", NAMES)
 def test_a_program_runs(python, name):
     done = python(name)

@@ -223,6 +223,7 @@ async def say(call: ClientCall[StringValue, StringValue], text: str) -> str | No
 # ---------------------------------------------------------------- streams
 
 
+@pytest.mark.slow
 async def test_both_directions_of_a_stream_are_interleaved_with_a_js_server(js_server: JsServer) -> None:
     async with js_server.request("Chat") as one, js_server.request("Chat") as two:
         assert [await say(one, "a"), await say(two, "b"), await say(one, "c"), await say(two, "d")] == list("abcd")
@@ -263,6 +264,7 @@ async def test_a_js_client_that_does_not_read_holds_our_handler_back() -> None:
 # ---------------------------------------------------------------- compression and size
 
 
+@pytest.mark.slow
 async def test_a_js_server_takes_our_compressed_requests(js_server: JsServer) -> None:
     """It does not compress its replies."""
     async with Channel("127.0.0.1", js_server.relay.port, compression="gzip") as channel:
@@ -275,6 +277,7 @@ async def test_a_js_server_takes_our_compressed_requests(js_server: JsServer) ->
     assert js_server.relay.bytes_of["client"] < MIB / 10 < 2 * MIB < js_server.relay.bytes_of["server"]
 
 
+@pytest.mark.slow
 async def test_a_js_client_compresses_and_takes_our_compressed_replies() -> None:
     async with js_client(ServerConfig(compression="gzip"), grpc_default_compression_algorithm=2) as js_side:
         assert (await js_side.unary("x" * MIB))["replies"] == ["x" * MIB]
@@ -327,6 +330,7 @@ async def test_a_js_client_loses_no_call_when_its_connections_grow_old() -> None
             calls += 20
 
 
+@pytest.mark.slow
 async def test_a_js_client_that_pings_as_often_as_allowed_is_left_alone() -> None:
     config = ServerConfig(http2=Http2Config(ping_interval_with_streams=0.01))
     async with js_client(config, grpc_keepalive_time_ms=50) as js_side:
@@ -336,6 +340,7 @@ async def test_a_js_client_that_pings_as_often_as_allowed_is_left_alone() -> Non
         assert not [frame for frame in js_side.relay.frames["server"] if isinstance(frame, GoAwayFrame)]
 
 
+@pytest.mark.slow
 async def test_a_js_client_that_pings_too_often_is_told_so() -> None:
     async with js_client(grpc_keepalive_time_ms=50) as js_side:
         call = await js_side.chat()

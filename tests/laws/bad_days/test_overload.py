@@ -81,6 +81,7 @@ async def test_health_checks_on_new_connections_take_less_than_a_second(stock, c
     assert not any(task.done() for task in load)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [4, 60])
 async def test_raft_commits_within_two_seconds(stock, connections, monkeypatch):
     monkeypatch.setattr(store_thread, "_PATIENCE", 60.0)  # else this clock runs while a busy machine delays that thread

@@ -56,6 +56,7 @@ class Leaving:
         await self.member.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", HOW)
 @pytest.mark.parametrize("who", WHO)
 async def test_writes_go_on_while_members_leave(reserve_port, who, how):
@@ -116,6 +117,7 @@ async def test_members_that_all_go_at_once_end_within_their_grace(reserve_port, 
             await asyncio.gather(*map(leave, cluster.members))
 
 
+@pytest.mark.slow
 async def test_members_that_return_take_writes_while_the_leader_still_drains(reserve_port):
     async with deployed(reserve_port) as cluster:
         leader, *followers = cluster.members
@@ -132,6 +134,7 @@ async def test_members_that_return_take_writes_while_the_leader_still_drains(res
         assert not call.done()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
 @needs.asyncio_loop
 async def test_a_deploy_works_after_names_have_pointed_to_each_others_old_addresses(reserve_port, monkeypatch):

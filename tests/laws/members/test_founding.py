@@ -148,6 +148,7 @@ async def test_a_majority_with_empty_stores_answers_nothing_and_is_refused(found
     assert founders.nodes[keeper].failure is None
 
 
+@pytest.mark.slow
 async def test_new_members_without_join_found_no_second_cluster_and_take_the_clusters_limit(founders):
     await founders.start("abc", config=replace(CONFIG, max_sessions=7))
     await founders.write("a")

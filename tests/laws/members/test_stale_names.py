@@ -73,6 +73,7 @@ def refusals(caplog):
     return caplog.text.count("does not count in consensus")
 
 
+@pytest.mark.slow
 async def test_members_that_restart_at_each_others_addresses_find_each_other(names, member, caplog):
     async with AsyncExitStack() as stack:
         nodes = [await stack.enter_async_context(member(*place)) for place in HOSTS.items()]
@@ -85,6 +86,7 @@ async def test_members_that_restart_at_each_others_addresses_find_each_other(nam
         assert sorted(await writes) == [b"2", b"3", b"4"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stranger", ["of another cluster", "of a cluster of the same name", "another member"])
 async def test_a_member_whose_old_address_a_stranger_has_taken_is_found(names, member, caplog, stranger):
     async with AsyncExitStack() as stack:

@@ -239,6 +239,7 @@ async def test_a_wrong_setting_is_logged(scene, caplog):
     assert caplog.messages == [f"{PAY} fails: ConfigurationError: no rate for postgres://ann:[redacted]@db/shop"]
 
 
+@pytest.mark.slow
 async def test_a_thousand_failures_log_few_lines(scene, caplog):
     dead = await scene.channel(scene.closed_port())
     payments = Service(lambda: notify(dead))

@@ -235,6 +235,7 @@ import orbit_lite
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", HOSTS)
 def test_grpclib_runs_guards_however_the_host_imports_it(host):
     program = f"""

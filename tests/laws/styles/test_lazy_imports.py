@@ -58,6 +58,7 @@ def test_a_package_that_is_not_installed_is_skipped_and_other_libraries_stay_unl
     assert "this" not in sys.modules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", ["1 / 0", "__import__('a_missing_dependency')"])
 def test_a_lazy_import_that_fails_stops_the_start(failure, tmp_path):
     (tmp_path / "shop.py").write_text(f"lazy from broken import Order\n{STOCK}", encoding="utf-8")
@@ -129,6 +130,7 @@ server.stop(None)
 """
 
 
+@pytest.mark.slow
 def test_the_drop_in_makes_a_call_where_all_imports_are_lazy(tmp_path):
     (tmp_path / "echo.py").write_text(ECHO, encoding="utf-8")
     assert run(tmp_path, "-m", "orbit_lite.grpcio", "echo.py") == "hello"
@@ -177,6 +179,7 @@ def save(folder, sources):
 LOAD = "from orbit_lite.node.setup import load_actors\nnames = [cls.__name__ for cls in load_actors({!r})]\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", ["shop", "post"])
 def test_a_function_that_has_its_modules_name_stays_a_function(module, tmp_path):
     sources = {
@@ -188,6 +191,7 @@ def test_a_function_that_has_its_modules_name_stays_a_function(module, tmp_path)
     assert run(tmp_path, "-c", f"{LOAD.format(module)}import post\nprint(post.mail())", mode="normal") == "sent"
 
 
+@pytest.mark.slow
 def test_a_node_finds_jobs_in_a_folder_without_an_init_file(tmp_path):
     sources = {
         "shop": f"import views\nfrom styled_group import jobs\n{STOCK}",

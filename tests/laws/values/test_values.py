@@ -93,7 +93,6 @@ async def test_a_client_of_serve_saves_the_same(shards, folder, expected, reserv
     assert saved_values(folder, data_dir) == expected
 
 
-@pytest.mark.gate
 async def test_export_import_and_check_keep_each_value(folder, expected, reserve_port):
     run(folder, "orbit_lite", "actors", "export", "--data-dir=embedded", "all.jsonl")
     async with serving(folder, reserve_port(), "--data-dir=imported") as url:

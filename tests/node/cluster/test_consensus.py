@@ -85,6 +85,7 @@ async def cluster(tmp_path: Path, reserve_port: Callable[[], int]) -> AsyncItera
     await asyncio.gather(*(node.stop() for node in found.nodes.values()))
 
 
+@pytest.mark.slow
 async def test_three_nodes_replicate_and_know_each_other(cluster: Cluster) -> None:
     nodes = list(cluster.nodes.values())
     for number, node in enumerate(nodes, 1):
@@ -100,6 +101,7 @@ async def test_three_nodes_replicate_and_know_each_other(cluster: Cluster) -> No
     assert report.applied >= 3
 
 
+@pytest.mark.slow
 async def test_a_node_lists_the_members_that_the_cluster_has_agreed_on_and_no_others(cluster: Cluster) -> None:
     first, second, third = cluster.nodes.values()
     await first.wait_for_members(3)
@@ -116,6 +118,7 @@ async def test_a_node_lists_the_members_that_the_cluster_has_agreed_on_and_no_ot
     ]
 
 
+@pytest.mark.slow
 async def test_a_node_that_hosts_actors_is_no_member_without_consensus(cluster: Cluster) -> None:
     first = next(iter(cluster.nodes.values()))
     stranger = OrbitNode(port=0, seed_nodes={first.node_id: first.url})
@@ -184,6 +187,7 @@ async def test_health_follows_what_a_node_can_really_do(cluster: Cluster) -> Non
     assert first.health.get(LIVENESS) is ServingStatus.NOT_SERVING
 
 
+@pytest.mark.slow
 async def test_a_leader_that_stops_hands_the_leadership_over(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite.node.cluster.consensus._HAND_OVER", 30.0)
     first = next(iter(cluster.nodes.values()))
@@ -195,6 +199,7 @@ async def test_a_leader_that_stops_hands_the_leadership_over(cluster: Cluster, m
     assert len(leaders) == 1
 
 
+@pytest.mark.slow
 async def test_a_leader_that_stops_ends_its_work_before_it_hands_over(cluster, monkeypatch):
     async def work(_):
         has_begun.set()
@@ -217,6 +222,7 @@ async def test_a_leader_that_stops_ends_its_work_before_it_hands_over(cluster, m
     assert still_leads == [True]
 
 
+@pytest.mark.slow
 async def test_a_node_goes_on_from_its_store(cluster: Cluster) -> None:
     nodes = list(cluster.nodes.values())
     await nodes[0].consensus.propose("data", b"before")
@@ -287,6 +293,7 @@ class NewerLedger(Ledger):
     command_version = 2
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_still_joining_gives_older_members_no_new_command(tmp_path: Path) -> None:
     def node(name: str, ledger: Ledger, **settings: Any) -> OrbitNode:
         return OrbitNode(data_dir=tmp_path / name, port=0, secure=False, machines={"ledger": ledger}, **settings)

@@ -207,6 +207,7 @@ async def test_a_node_waits_for_a_database_that_is_down_but_not_for_a_wrong_one(
         await node_with(f"{postgres.url}_misspelt").start()
 
 
+@pytest.mark.slow
 async def test_nodes_that_only_announce_themselves_refuse_durable_actors(database_url: str) -> None:
     async with node_with(database_url) as one, node_with(database_url, seed_nodes={one.node_id: one.url}) as other:
         await asyncio.gather(one.wait_for_members(2), other.wait_for_members(2))
@@ -248,6 +249,7 @@ async def test_after_a_failover_to_a_standby_that_lagged_actors_forget_what_is_l
             assert await node.transact(transfer, node, 1) == 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_retried", [True, False])
 async def test_a_version_that_a_transaction_is_refused_ends_the_activation_on_any_node(
     database_url: str, postgres: LocalPostgres, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_retried: bool

@@ -70,6 +70,7 @@ async def test_a_node_that_joins_takes_the_session_limit_of_its_cluster(caplog: 
     assert [record.levelname for record in caplog.records if "max_sessions" in record.message] == ["WARNING"]
 
 
+@pytest.mark.slow
 async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its_address(
     monkeypatch: pytest.MonkeyPatch, reserve_port: Callable[[], int]
 ) -> None:
@@ -127,6 +128,7 @@ async def test_founders_that_name_different_nodes_never_lead_apart() -> None:
         assert first.consensus.get_cluster_nodes() == [first.node_id]
 
 
+@pytest.mark.slow
 async def test_seeds_with_empty_folders_found_nothing_until_all_have_answered(reserve_port) -> None:
     ports = {name: reserve_port() for name in ("n1", "n2", "n3")}
     seeds = ",".join(f"{name}@http://127.0.0.1:{port}" for name, port in ports.items())
@@ -141,6 +143,7 @@ async def test_seeds_with_empty_folders_found_nothing_until_all_have_answered(re
             await addresses(first, first, second, third)
 
 
+@pytest.mark.slow
 async def test_seeds_follow_a_founder_that_has_begun_without_knowing_their_stores(reserve_port, tmp_path) -> None:
     """A founder of 0.14.0 begins at once, and needs the vote of a founder that still has an empty folder."""
     ports = {name: reserve_port() for name in ("n1", "n2", "n3")}
@@ -180,6 +183,7 @@ async def test_a_start_that_fails_does_not_stand_in_the_way_of_the_next_one() ->
         await node.consensus.read()
 
 
+@pytest.mark.slow
 async def test_a_node_that_waits_says_for_what() -> None:
     async with OrbitNode(config("one", join=["127.0.0.1:1"])) as one:
         while "127.0.0.1:1: cannot connect" not in one.consensus.waits:  # noqa: ASYNC110  (a reason is no event)
@@ -187,6 +191,7 @@ async def test_a_node_that_waits_says_for_what() -> None:
         assert any("has not joined its cluster yet" in problem for problem in one.readiness().problems)
 
 
+@pytest.mark.slow
 async def test_a_newcomer_whose_log_ends_before_its_admission_is_not_called_removed() -> None:
     one_by_one = RaftConfig(max_append_entries=1, max_inflight_appends=1)
     founding = NodeConfig(node_id="one", port=0, new_cluster=True, consensus=one_by_one)
@@ -220,6 +225,7 @@ async def test_a_member_whose_disk_is_full_for_a_moment_notes_later_that_it_is_o
     assert attempts == 2
 
 
+@pytest.mark.slow
 async def test_a_newcomer_finds_a_founder_that_moves_right_after_its_first_message(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -97,6 +97,7 @@ async def test_all_nodes_are_replaced_behind_pgbouncer_with_tls_and_no_transfer_
         await asyncio.gather(*(node.stop() for node in nodes))
 
 
+@pytest.mark.slow
 async def test_a_node_with_the_address_of_a_member_waits_and_harms_nobody(start, database_url):
     """Two containers that keep the default `bind` both say that they are at 127.0.0.1:50051."""
     first = await start(database_url, node_id="first")
@@ -116,6 +117,7 @@ async def test_the_doctor_misses_no_node_that_has_stopped_properly(start, databa
     assert [found for found in examine(await see(staying.url, 30)) if "leaving" in found.evidence] == []
 
 
+@pytest.mark.slow
 async def test_a_lone_node_keeps_its_lease_at_a_breakpoint(start, database_url):
     pauses = []
 

@@ -84,6 +84,7 @@ async def until_acquainted(*nodes):
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.slow
 async def test_a_node_alone_saves_launches_while_it_drains(make_node):
     shop = Shop(launch_mail)
     async with make_node(0, shop.jobs) as node:
@@ -109,6 +110,7 @@ async def test_a_job_misses_no_launch_when_all_nodes_stop_even_if_it_ignores_err
         assert await shop.send.get_run("ann").result(100) == "sent"
 
 
+@pytest.mark.slow
 async def test_launches_and_steps_wait_while_the_only_host_restarts(make_node):
     shop = Shop(lambda _: web.actor(Printer, "c").paper())
     shop.may_go_on.set()
@@ -125,6 +127,7 @@ async def test_launches_and_steps_wait_while_the_only_host_restarts(make_node):
     assert shop.beginnings == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make_node", ["raft"], indirect=True)
 async def test_a_launch_fails_once_its_host_has_stayed_away(make_node, monkeypatch):
     monkeypatch.setattr(restarts, "_RESTART", 0.5)

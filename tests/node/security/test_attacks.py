@@ -61,6 +61,7 @@ async def client(node: OrbitNode, file: Path) -> Channel:
     return Channel.from_url(node.url, ssl=credentials_of(file)[1])
 
 
+@pytest.mark.slow
 async def test_a_node_cannot_write_itself_an_invitation_as_a_voter(node: OrbitNode, tmp_path: Path) -> None:
     async with OrbitNode(join=[await node.invite("node")], data_dir=tmp_path / "2", port=0) as attacker:
         await attacker.wait_for_members(2)

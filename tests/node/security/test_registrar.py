@@ -135,6 +135,7 @@ async def test_a_member_without_a_valid_certificate_comes_back_by_an_invitation(
     assert await registrar.enrol(token.secret, "node-1", []) is not None
 
 
+@pytest.mark.slow
 async def test_guesses_do_not_keep_out_those_who_know_a_secret(office: Office) -> None:
     registrar, _ = await founded(office)
     token = await registrar.invite(INVITED["node"], 60, once=False)

@@ -39,6 +39,7 @@ async def test_a_file_is_renewed_when_it_is_due_and_not_before(tmp_path: Path) -
         assert ClusterFile.read(path).identity == first.identity
 
 
+@pytest.mark.slow
 async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_path: Path) -> None:
     path = tmp_path / "web.pem"
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:

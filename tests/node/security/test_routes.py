@@ -177,6 +177,7 @@ OTHERS = {
 }
 
 
+@pytest.mark.slow
 async def test_no_route_serves_a_client_that_no_rule_names(tmp_path):
     known = {*CALLS, *READS, *(f"/{service}/{name}" for service, names in OTHERS.items() for name in names.split())}
     assert known == {path for path, roles in METHODS.items() if not roles or Role.CLIENT in roles}
@@ -321,6 +322,7 @@ async def test_a_client_that_may_call_all_types_of_the_rules_shares_ids_with_the
         await denial(shop.outcome("2"))
 
 
+@pytest.mark.slow
 async def test_no_transaction_runs_twice_when_the_release_or_the_rules_change(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr("orbit_lite.node.security.guard.Guard._client", lambda _: ("shop", ""))  # no rights, as in 0.2.0

@@ -38,6 +38,7 @@ def reprs() -> Iterator[str]:
             yield repr(one)
 
 
+@pytest.mark.slow
 async def test_they_show_nowhere(authority: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     issued = authority.issue("orbit://default/node-1?roles=node")
@@ -64,6 +65,7 @@ async def test_they_show_nowhere(authority: Any, tmp_path: Path, caplog: pytest.
         assert not [text[:300] for text in shown if secret in text]
 
 
+@pytest.mark.slow
 async def test_what_makes_certificates_shows_neither_keys_nor_invitations(
     authority: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

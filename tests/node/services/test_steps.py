@@ -90,6 +90,7 @@ def question_for(node):
     return engine.runners.others.own_address(), Question(*run, key, engine.runners.incarnation)
 
 
+@pytest.mark.slow
 async def test_a_member_gets_the_outcome_and_knows_when_the_runner_is_gone(start):
     runner = await start("runner")
     member = await start("member", join=[runner.url])

@@ -224,6 +224,7 @@ def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
 # ---------------------------------------------------------------- calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("carrier", ["thread", "interpreter"])
 async def test_an_actor_runs_in_the_shard_that_its_name_hashes_to(carrier: str) -> None:
     if carrier == "interpreter" and sys.version_info < (3, 14):
@@ -337,6 +338,7 @@ async def test_an_actor_ends_in_its_shard_when_it_moves_to_a_new_node() -> None:
 # ---------------------------------------------------------------- durable actors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ports", "store"), [("blocked", "raft"), ("open", "postgresql")])
 async def test_transactions_and_scheduled_calls_span_shards_and_nodes(
     tmp_path: Path, ports: str, store: str, request: pytest.FixtureRequest
@@ -489,6 +491,7 @@ async def test_a_drain_lets_running_methods_call_other_shards_and_refuses_new_ca
 # ---------------------------------------------------------------- security
 
 
+@pytest.mark.slow
 async def test_a_call_keeps_identity_deadline_and_rules_on_every_way(authority: Any, tmp_path: Path) -> None:
     """The node's certificate is of a foreign authority, so even the Unix sockets check its host name."""
     issued, tokens = authority.issue(dns="127.0.0.1"), tmp_path / "tokens"

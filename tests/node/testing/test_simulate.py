@@ -228,6 +228,7 @@ def test_a_caller_waits_for_a_run_through_any_number_of_crashes():
     play(scenario, 0)
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_run_also_with_threads_clocks_and_random_numbers():
     async def scenario(cluster):
         cluster.register(Account)

@@ -62,6 +62,7 @@ async def test_writes_and_reads_end_with_the_removal(who, delay):
         assert removed.pending_proposals == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", [0, 1], ids=["leader", "follower"])
 async def test_writes_end_with_the_removal_over_grpc(who, reserve_port):
     async def write(name):

@@ -262,6 +262,7 @@ async def test_a_damaged_entry_that_was_kept_costs_only_a_copy(tmp_path) -> None
         assert cluster.books[C].copies == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @virtual_time
 async def test_no_restart_or_partition_leads_to_a_copy_within_the_limit(tmp_path, seed: int) -> None:

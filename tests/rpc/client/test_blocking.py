@@ -619,6 +619,7 @@ def test_a_call_can_interrupt_a_stream_at_any_line(port, method):
     assert answers[-1] == " ".join("abcdefghijkl" if method == "join" else map(str, range(12)))
 
 
+@pytest.mark.slow
 def test_an_upload_keeps_no_request_that_it_has_encoded(channel):
     made, kept = [], []
 

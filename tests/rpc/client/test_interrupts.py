@@ -140,6 +140,7 @@ def ask_for_loop():
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 class TestTheDropInsLoop:
+    @pytest.mark.slow
     def test_starts_after_an_interrupt_of_its_start(self):
         def start(moment):
             was_interrupted = is_interrupted(moment, _threads.shared_loop)

@@ -66,6 +66,7 @@ async def test_a_head_alone_is_told_from_a_head_with_an_empty_body(pair: MakePai
     assert await ours.read() == b""
 
 
+@pytest.mark.slow
 async def test_any_number_of_small_pieces_may_wait_as_long_as_the_windows_allow(pair: MakePair) -> None:
     """A slow handler is no reason to end the connection, nor to store a hundred bytes for each one that came."""
     joined, ours, theirs = await opened(pair)

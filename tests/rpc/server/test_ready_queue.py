@@ -357,6 +357,7 @@ async def test_a_lone_call_may_wait_half_of_its_timeout_and_others_a_quarter(sho
     assert outcomes == [shed] * calls
 
 
+@pytest.mark.slow
 async def test_handlers_that_compute_between_their_queries_finish_under_twice_the_capacity(shop):
     async def is_answered(timeout=10):
         channel = idle.pop() if idle else await shop.connect()  # a connection to itself, as behind nginx
@@ -388,6 +389,7 @@ async def test_each_waiting_call_counts_its_wait_from_its_own_arrival(shop):
     assert await early
 
 
+@pytest.mark.slow
 async def test_clients_that_replace_their_waiting_connections_get_no_call_shed(shop):
     async def call_often(channel):
         for _ in range(10):
@@ -547,6 +549,7 @@ async def test_a_call_that_expires_in_the_queue_gets_no_call_with_a_longer_timeo
     assert all(patient)
 
 
+@pytest.mark.slow
 async def test_a_lasting_overload_through_such_a_proxy_is_shed_before_its_calls_expire(shop):
     await shop.start()
     await shop.overload()
@@ -561,6 +564,7 @@ async def test_a_lasting_overload_through_such_a_proxy_is_shed_before_its_calls_
     assert sum(later) > len(later) / 3
 
 
+@pytest.mark.slow
 async def test_the_shedding_of_a_batch_job_behind_such_a_proxy_ends_after_a_burst(shop):
     await shop.start()
     await shop.overload()

@@ -268,6 +268,7 @@ def test_a_stuck_thread_does_not_keep_the_loop_of_a_mounted_server_from_ending(b
     assert caplog.text.count("still runs in its thread") == 1
 
 
+@pytest.mark.slow
 def test_a_loop_that_is_closed_right_after_a_call_reports_no_pending_task(caplog):
     httpx = pytest.importorskip("httpx")
 
@@ -324,6 +325,7 @@ async def test_a_shed_call_is_not_executed_unless_its_handler_has_begun(blocker,
 
 
 # The largest request is ended. One of many frames must come first, or it may still be incomplete, and smaller.
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "place"), [(30_000, 2), (100_000, 0)], ids=["in one frame", "in many frames"])
 @pytest.mark.parametrize(("other", "executed"), [(InThread(), Executed.NO), (PartlyInThread(), Executed.MAYBE)])
 async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(blocker, other, executed, size, place):
@@ -693,6 +695,7 @@ def test_a_test_can_call_a_handler_without_a_server():
         asyncio.run(in_thread(pytest.fail)("it has begun"))
 
 
+@pytest.mark.slow
 def test_a_handler_that_is_called_but_never_awaited_warns():
     @in_thread
     def delete(request):
@@ -765,6 +768,7 @@ assert asyncio.run(locale()) == default
 """
 
 
+@pytest.mark.slow
 def test_a_handler_has_djangos_time_zone_and_language_and_no_stale_connection(tmp_path):
     pytest.importorskip("django")
     done = subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, capture_output=True, text=True)

@@ -204,6 +204,7 @@ def test_all_workers_serve_one_port_that_was_free_and_stop_by_signal(start: Call
     assert parent.hears("over")
 
 
+@pytest.mark.slow
 def test_a_killed_worker_is_started_again_and_calls_go_on(start: Callable[..., Parent]) -> None:
     parent = start()
     parent.is_up()
@@ -216,6 +217,7 @@ def test_a_killed_worker_is_started_again_and_calls_go_on(start: Callable[..., P
     assert first not in all_who_answer(parent.port, pids if sys.platform == "linux" else set())
 
 
+@pytest.mark.slow
 def test_ctrl_c_for_the_whole_group_lets_calls_finish(start: Callable[..., Parent]) -> None:
     parent = start()
     parent.is_up()
@@ -235,6 +237,7 @@ def test_ctrl_c_for_the_whole_group_lets_calls_finish(start: Callable[..., Paren
     assert sorted(parent.hears("drained").split()[2:] for _ in range(2)) == [["0", "0"], ["1", "0"]]
 
 
+@pytest.mark.slow
 def test_a_worker_that_does_not_stop_is_killed_after_the_grace(start: Callable[..., Parent]) -> None:
     parent = start("stuck", grace=0.2)
     parent.is_up()
@@ -244,6 +247,7 @@ def test_a_worker_that_does_not_stop_is_killed_after_the_grace(start: Callable[.
     assert parent.hears("log worker 1 did not end in time: killed")
 
 
+@pytest.mark.slow
 def test_workers_end_with_their_parent(start: Callable[..., Parent]) -> None:
     """This includes the first worker: the second must not keep the other end of its pipe open."""
     parent = start()
@@ -254,6 +258,7 @@ def test_workers_end_with_their_parent(start: Callable[..., Parent]) -> None:
     assert parent.hears("drained 1")
 
 
+@pytest.mark.slow
 def test_orphans_that_do_not_stop_end_after_the_grace(start: Callable[..., Parent]) -> None:
     parent = start("stuck", grace=0.2)
     parent.is_up()
@@ -261,6 +266,7 @@ def test_orphans_that_do_not_stop_end_after_the_grace(start: Callable[..., Paren
     assert parent.ends() == -signal.SIGKILL
 
 
+@pytest.mark.slow
 def test_a_worker_that_fails_is_logged_and_tried_again_later_and_later(start: Callable[..., Parent]) -> None:
     parent = start("fails")
     assert parent.hears("log worker 0 failed")
@@ -271,6 +277,7 @@ def test_a_worker_that_fails_is_logged_and_tried_again_later_and_later(start: Ca
     assert parent.ends() == 0
 
 
+@pytest.mark.slow
 def test_workers_share_one_socket_where_the_system_would_not_spread_connections(start: Callable[..., Parent]) -> None:
     parent = start("unshared")
     parent.is_up(2)
@@ -335,6 +342,7 @@ def test_a_second_program_on_the_port_warns_and_takes_it_over(start):
     assert third.hears("").startswith("bound")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("handler", ["none", "handles"])
 def test_sighup_ends_no_process_and_reaches_the_programs_own_handler(start, handler):
     parent = start(handler)
@@ -347,6 +355,7 @@ def test_sighup_ends_no_process_and_reaches_the_programs_own_handler(start, hand
     assert {parent.hears("drained").split()[1] for _ in range(2)} == {"0", "1"}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only on Linux does opening a terminal attach a process to it")
 @pytest.mark.parametrize(("case", "status"), [("closes", -1), ("nohup", 0), ("stays open", 0)])
 def test_sighup_ends_the_program_only_if_its_terminal_has_closed(start, case, status):

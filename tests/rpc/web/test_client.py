@@ -230,6 +230,7 @@ with asyncio.Runner() as runner:
 """
 
 
+@pytest.mark.slow
 @needs.fork
 async def test_a_forked_child_leaves_the_sockets_to_its_parent(shop, host):
     await asyncio.to_thread(subprocess.run, [sys.executable, "-c", FORK, host.url], check=True)

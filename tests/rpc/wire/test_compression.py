@@ -65,6 +65,7 @@ def test_the_limit_holds_for_the_content() -> None:
         unpacked(packed, 999)
 
 
+@pytest.mark.slow
 def test_a_bomb_is_given_up_long_before_its_end() -> None:
     bomb = gzip.compress(bytes(200 * MIB), 9)
     taken: list[int] = []
@@ -146,6 +147,7 @@ async def test_a_reply_is_compressed_only_for_those_who_take_it(serve: Serve, ra
         await peer.next(HeadersFrame, stream_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "status"),
     [

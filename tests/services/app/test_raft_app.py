@@ -86,6 +86,7 @@ def get(url, context=None, **options):
             return error.code, error.read().decode()
 
 
+@pytest.mark.slow
 async def test_the_users_checks_see_only_the_users_calls_and_health_follows_the_quorum(certified, reserve_port):
     members = {name: f"127.0.0.1:{reserve_port()}" for name in NAMES}
     seen = {"guard": set(), "interceptor": set(), "listener": set()}
@@ -120,6 +121,7 @@ async def test_the_users_checks_see_only_the_users_calls_and_health_follows_the_
     assert list(seen.values()) == [{WRITE, READ}] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("caller", "status"),
     [("admin", Status.OK), ("web", Status.PERMISSION_DENIED), ("visits-1", Status.PERMISSION_DENIED)],
@@ -131,6 +133,7 @@ async def test_only_an_operator_administers(certified, reserve_port, caller, sta
         assert await status_of(RaftAdminClient(channel).snapshot()) is status
 
 
+@pytest.mark.slow
 async def test_a_server_without_the_credentials_serves_neither_raft_nor_administration(certified):
     async with app_of(certified) as server_app, Server(server_app) as server:
         await server.start("127.0.0.1", 0)
@@ -148,6 +151,7 @@ async def test_a_member_without_credentials_takes_a_list_and_local_operators(tmp
         assert (await RaftAdminClient(channel).status()).leader == NodeId(NAMES[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "text"),
     [
@@ -171,6 +175,7 @@ async def test_run_takes_the_object_itself_but_nothing_beside_it(tmp_path):
             await make_app({"shop:app": app_of(tmp_path, credentials=None), "shop:more": GrpcHealthService}, cleanup)
 
 
+@pytest.mark.slow
 @needs.signals
 async def test_serve_has_probes_reflection_and_metrics_and_lets_a_write_finish_at_sigterm(certified, reserve_port):
     address, metrics = (f"127.0.0.1:{reserve_port()}" for _ in range(2))

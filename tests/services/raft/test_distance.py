@@ -173,6 +173,7 @@ async def test_a_dead_connection_for_entries_is_left_early_and_its_timeout_spare
     assert follower.relay.to_server.carried < 1.1 * len(LARGE)
 
 
+@pytest.mark.slow
 async def test_a_copy_shows_signs_of_life_only_while_the_bytes_of_a_piece_move(form, monkeypatch):
     monkeypatch.setattr(silence, "_SIGN", 0.1)
     piece = StatePiece(7, LARGE[: RATE // 2])

@@ -31,6 +31,7 @@ async def test_a_draining_follower_finishes_its_call_although_the_leader_leaves(
         assert other.node.is_leader()
 
 
+@pytest.mark.slow
 async def test_a_follower_that_has_never_forwarded_writes_through_a_leader_that_has_no_successor(reserve_port):
     async with deployed(reserve_port) as cluster:
         for member in reversed(cluster.members):
@@ -41,6 +42,7 @@ async def test_a_follower_that_has_never_forwarded_writes_through_a_leader_that_
         assert cluster.members[0].node.is_leader()
 
 
+@pytest.mark.slow
 async def test_a_drain_does_not_close_the_idle_connections_of_members(reserve_port):
     async with deployed(reserve_port, server_config=ServerConfig(max_connection_idle=1)) as cluster:
         leader, follower, _ = cluster.members
@@ -78,6 +80,7 @@ async def test_standing_by_keeps_no_connection_to_another_member_and_trusts_nobo
         assert right.identified_as is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_used", [False, True])
 async def test_a_silent_spare_connection_is_tested_and_replaced_if_it_is_dead(was_used, reserve_port, monkeypatch):
     def connection():
@@ -125,6 +128,7 @@ async def test_no_connection_stands_by_for_a_removed_member_or_for_an_unknown_st
         assert not is_connected()
 
 
+@pytest.mark.slow
 async def test_standing_by_outlasts_the_deadline_under_which_the_member_has_started(reserve_port):
     async with deployed(reserve_port, "ab") as cluster:
         leader, follower = cluster.members

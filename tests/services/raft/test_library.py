@@ -33,6 +33,7 @@ async def start(tmp_path):
         yield start_node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peer_leads", [True, False])
 async def test_a_node_that_joins_by_one_peer_learns_all_addresses(start, peer_leads):
     nodes = [await start(node_id, FOUNDERS, {}) for node_id in FOUNDERS]

@@ -79,6 +79,7 @@ async def test_a_lone_founder_that_another_cluster_adds_by_mistake_goes_on(membe
         assert await a.propose("first", b"", timeout=PATIENCE) == b"1"
 
 
+@pytest.mark.slow
 async def test_a_majority_uses_a_new_machine_beside_a_founder_that_has_founded_again(member):
     async with member(B, []) as b, member(C, []):
         async with member(A, [A]) as a:

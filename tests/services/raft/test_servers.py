@@ -93,6 +93,7 @@ async def members(request, reserve_port, caplog):
     assert not [record for record in records if record.name.startswith("grpclib") and record.levelno > logging.INFO]
 
 
+@pytest.mark.slow
 async def test_a_follower_that_was_away_gets_a_snapshot_and_a_large_state(members):
     leader, follower, away = await members.start_all()
     await follower.propose("book", b"page")
@@ -117,6 +118,7 @@ async def test_a_node_that_has_lost_its_store_is_told_so(members):
         await node.read()
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_removed_while_it_was_away_says_so(members):
     leader, _, away = await members.start_all()
     await members.stop(away.node_id)
@@ -140,6 +142,7 @@ async def test_a_removed_node_says_so_after_a_restart_and_no_member_is_blamed(me
         leader.admit(back.node_id, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", ["orbit-lite"], indirect=True)
 async def test_a_removal_that_no_majority_has_is_not_final_after_a_restart(members):
     leader, other, removed = await members.start_all()
@@ -208,6 +211,7 @@ async def test_a_first_write_names_a_founder_that_accepts_connections_but_is_sil
                 writer.close()
 
 
+@pytest.mark.slow
 async def test_three_members_commit_with_mutual_tls(members, authority):
     for name in NAMES:
         members.certify(authority, name)

@@ -451,6 +451,7 @@ class Member3:
         self.store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("idle_time")
 async def test_three_nodes_elect_replicate_survive_a_loss_and_refuse_a_wiped_one(tmp_path: Path) -> None:
     names = [NodeId(f"n{number}") for number in range(3)]
@@ -560,6 +561,7 @@ async def say_everything(address: str, to: NodeId, speaker: NodeId, metadata: di
     return answers
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("idle_time")
 async def test_a_stranger_changes_neither_leader_nor_term_nor_members_of_a_cluster(tmp_path: Path) -> None:
     names = [NodeId(f"n{number}") for number in range(3)]

@@ -171,6 +171,7 @@ async def test_a_missing_reply_is_found_without_a_stub_and_without_logging(caplo
     assert "without a reply" in (await error_of_pasted(code, service)).message
 
 
+@pytest.mark.slow
 async def test_a_finding_that_needs_many_calls_names_one_call_that_reproduces_it():
     def new_services():
         texts = set()

@@ -82,6 +82,7 @@ async def test_the_correct_library_passes_without_a_warning(open_library):
     await check_services([library], known=[library.shelf], timeout=60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("surname", ["Austen", "\0"], ids=["stored", "stored before a crash"])
 async def test_the_program_for_a_second_page_fills_the_list(api, open_library, monkeypatch, surname):
     monkeypatch.setattr("orbit_lite.testing.check.exploring._SHRINKING_CALLS", 0)
@@ -184,6 +185,7 @@ async def test_variations_are_bounded_by_six_times_the_examples(api, examples):
     assert len(requests) == 2 + examples + 6 * examples
 
 
+@pytest.mark.slow
 async def test_most_drawn_masks_name_real_fields(api):
     paths = []
 

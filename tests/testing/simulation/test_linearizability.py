@@ -132,6 +132,7 @@ def tiny_histories(random: Random) -> Iterator[list[Call[KeyValueOperation]]]:
         yield calls
 
 
+@pytest.mark.slow
 def test_it_agrees_with_trying_all_orders() -> None:
     verdicts = {True: 0, False: 0}
     for _, calls in zip(range(TINY_HISTORIES), tiny_histories(Random(1)), strict=False):
@@ -172,10 +173,12 @@ def histories() -> list[list[Call[KeyValueOperation]]]:
     return [true_history(random) for _ in range(MUTATED_HISTORIES)]
 
 
+@pytest.mark.slow
 def test_true_histories_are_accepted(histories: list[list[Call[KeyValueOperation]]]) -> None:
     assert all(check_linearizability(calls, WORKLOAD).ok for calls in histories)
 
 
+@pytest.mark.slow
 def test_a_stale_read_is_rejected(histories: list[list[Call[KeyValueOperation]]]) -> None:
     """A read answers with what the key held before a write that was seen by another read that ended earlier."""
     found = 0

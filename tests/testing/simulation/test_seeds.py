@@ -47,6 +47,7 @@ def test_a_few_seeds_reach_what_takes_several_steps_in_a_row(faults: set[str], e
     assert not report.problem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_one_seed_is_one_run(nodes: int) -> None:
     first, second, other = run_seed(7, nodes), run_seed(7, nodes), run_seed(8, nodes)
@@ -54,6 +55,7 @@ def test_one_seed_is_one_run(nodes: int) -> None:
     assert first.digest != other.digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.8, 3.0])
 def test_a_cluster_whose_disks_are_all_slow_finds_a_leader_once(seconds: float) -> None:
     """An election takes several writes, one after the other, and no timeout may run against them."""

@@ -115,6 +115,7 @@ async def test_a_node_connects_as_psql_does(server, move_in, home):
     assert {url: await by_node(url) for url in urls} == {url: by_psql(url) for url in urls}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("home", ["another CA", "a revocation", "a foreign certificate"])
 async def test_a_failed_check_never_leads_to_plain_text_on_a_network(server, move_in, home):
     move_in(home)

@@ -96,6 +96,7 @@ def pooling(postgres: LocalPostgres, *, keeps: bool = False) -> Iterator[Pooler]
                 process.kill()
 
 
+@pytest.mark.slow
 async def test_two_nodes_work_while_the_pooler_swaps_and_replaces_sessions(pooler: Pooler) -> None:
     async def bank() -> list[int]:
         async with OrbitNode(port=0, state=pooler.url("several"), actors=[Account]) as node:

@@ -99,6 +99,7 @@ async def test_a_commit_whose_connection_breaks_counts_once(
     await asyncio.wait(proxy.tasks)
 
 
+@pytest.mark.slow
 async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_the_next(
     connect: Connect, postgres: LocalPostgres, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -366,6 +367,7 @@ async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
     assert await work() - before < 150  # one index of either table has more
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="it counts no references")
 async def test_statements_leave_no_garbage_for_the_collector(connect):
     def count_states():

@@ -343,6 +343,7 @@ async def test_each_keeps_its_steps_and_both_warn(
         assert [any(node.url in text for text in warnings_in(caplog)) for node in nodes] == [True, True]
 
 
+@pytest.mark.slow
 async def test_a_call_passes_a_strangers_outside_step(pair: tuple[OrbitNode, OrbitNode]) -> None:
     old, new = pair
     run = await old.launch(old.actor(Errand, "a").outside, "a")
@@ -353,6 +354,7 @@ async def test_a_call_passes_a_strangers_outside_step(pair: tuple[OrbitNode, Orb
     assert (await run.result(), begun) == ("a", {"a": 1})
 
 
+@pytest.mark.slow
 async def test_a_call_waits_for_a_strangers_method_step(pair: tuple[OrbitNode, OrbitNode]) -> None:
     old, new = pair
     run = await old.launch(old.actor(Errand, "a").method, "a")
@@ -364,6 +366,7 @@ async def test_a_call_waits_for_a_strangers_method_step(pair: tuple[OrbitNode, O
     assert (await note, await run.result(), begun) == (2, "a", {"a": 1})
 
 
+@pytest.mark.slow
 async def test_a_cancellation_reaches_a_strangers_run(pair: tuple[OrbitNode, OrbitNode]) -> None:
     old, new = pair
     run = await old.launch(old.actor(Errand, "a").outside, "a")
@@ -432,6 +435,7 @@ async def test_a_schedule_fires_once_and_passes_to_the_node_that_stays(database_
         assert set(begun.values()) == {1}
 
 
+@pytest.mark.slow
 async def test_a_node_that_drains_ends_its_step_and_hands_its_other_work_over(database_url: str) -> None:
     async with node_with(database_url) as old, node_with(database_url) as new:
         run = await old.launch(old.actor(Errand, "a").outside, "a")

@@ -74,6 +74,7 @@ def records(tmp_path, monkeypatch):
         made.machine.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_copies_keep_their_moments_among_writes_and_readers(records, seed):
     draw = random.Random(seed)

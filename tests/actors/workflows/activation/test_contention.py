@@ -48,6 +48,7 @@ async def test_one_line_names_the_method_and_the_parallel_form(caplog, method, i
     assert line.endswith("in parallel: `await self.context.step('deliver', deliver, …)`")
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_runs_that_do_not_keep_waiting_get_no_line(caplog):
     async with MemoryNode(actors=[Mailer]) as node:

@@ -187,6 +187,7 @@ def test_a_node_that_still_reaches_a_peer_goes_on_without_its_store():
     cluster.play(scene())
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_node_that_wakes_too_late_cancels_its_step(cluster):
     run = await cluster.begin_work()
@@ -196,6 +197,7 @@ async def test_a_node_that_wakes_too_late_cancels_its_step(cluster):
     assert cluster.events == ["begins", "begins", "is cancelled", "ends"]
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_lost_leases_pause_no_run(cluster, monkeypatch):
     monkeypatch.setattr("orbit_lite.actors.workflows.execution.execution._MAX_LOSSES", 2)
@@ -240,6 +242,7 @@ class Declined(Exception):
         self.lock = threading.Lock()  # it cannot travel
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_failure_counts_once_and_keeps_its_traceback(cluster):
     async def decline():

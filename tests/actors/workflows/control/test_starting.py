@@ -152,6 +152,7 @@ async def test_an_id_has_one_open_run(node, mailer, method):
     assert await (await node.launch(getattr(mailer, method), 40, id="sync")).result() == began
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run_id", ["sync", "🙂" * 128], ids=["short", "longest"])
 @virtual_time
 async def test_the_earlier_run_of_an_id_stays_until_it_expires(node, mailer, run_id):

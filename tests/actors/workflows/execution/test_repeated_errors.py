@@ -79,6 +79,7 @@ async def test_a_transaction_repeats_the_error_until_its_timeout():
             await node.transact(charge, node.actor(Card, "ann"), timeout=2)
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_steps_own_timeout_ends_the_repeating(cluster):
     run = await cluster.launch(cluster.actor(Order, 1).in_time)

@@ -41,6 +41,7 @@ floats = st.floats() | st.sampled_from([math.nan, -math.inf])
 plain = st.recursive(floats | st.just("nan"), lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner))
 
 
+@pytest.mark.slow
 @given(times, floats | st.just("nan"), st.dictionaries(times, floats), floats, plain)
 def test_a_result_is_read_as_it_was_written(at, value, history, last, anything):
     reading = Reading(at, value, history, deque([last], 3))

@@ -280,6 +280,7 @@ async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store,
     assert (await imported(node, *await exported(node, types=["Savers"]), dry_run=True)).existing == 1  # no slip
 
 
+@pytest.mark.slow
 async def test_transactions_go_on_through_imports_and_no_export_has_half_of_one(start, imported):
     one, two = await start("raft")
     lines, moved, is_done = [line(key, cents=100) for key in "abcd"], asyncio.Event(), False

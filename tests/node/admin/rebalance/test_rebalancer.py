@@ -120,6 +120,7 @@ async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         yield Cluster(tmp_path, stack)
 
 
+@pytest.mark.slow
 async def test_the_command_moves_only_actors_that_lose_nothing_unless_told(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

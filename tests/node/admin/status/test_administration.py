@@ -77,6 +77,7 @@ async def test_any_node_tells_what_holds_an_actor_and_frees_it(nodes: tuple[Orbi
     assert (told["orbit_tx_committed_total"], told["orbit_tx_aborted_total"]) == (1, 1)
 
 
+@pytest.mark.slow
 async def test_a_node_that_does_not_answer_is_named(nodes: tuple[OrbitNode, OrbitNode]) -> None:
     one, two = nodes
     assert one.server is not None

@@ -271,6 +271,7 @@ async def test_a_peer_that_is_no_orbit_lite_node_is_unimplemented(connect: Any) 
 SECONDS = st.integers(0, 10**12).map(lambda ms: ms / 1000)
 
 
+@pytest.mark.slow
 @given(
     st.builds(
         NodeView,

@@ -242,6 +242,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 async def test_a_killed_endpoint_loses_no_idempotent_call_and_no_other_runs_twice(start: Any) -> None:
     a, b = await start("a"), await start("b")
     victim = await asyncio.create_subprocess_exec(sys.executable, "-c", VICTIM, stdout=asyncio.subprocess.PIPE)

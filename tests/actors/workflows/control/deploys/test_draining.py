@@ -89,6 +89,7 @@ async def test_the_only_node_saves_launches_while_it_waits_for_a_step(work, sett
     assert sorted(work.begun) == ["busy", "long", "new", "own"]
 
 
+@pytest.mark.slow
 async def test_runs_begin_elsewhere_while_a_node_waits_for_a_step(work, tmp_path):
     async with OrbitNode(port=0, data_dir=tmp_path / "1", new_cluster=True, secure=False, actors=[Jobs]) as old:
         await work.launch_long(old)

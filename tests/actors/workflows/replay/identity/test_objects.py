@@ -114,6 +114,7 @@ async def test_records_may_refer_to_each_other(node, shape):
     assert await node.run(lambda me: me.context.step("walk", circumference, links[0])) == len(links)
 
 
+@pytest.mark.slow
 @virtual_time
 async def test_a_step_saves_what_it_writes_into_a_row_of_an_orm(node):
     sqlmodel = pytest.importorskip("sqlmodel")
