@@ -37,6 +37,7 @@ from orbit_lite.rpc import (
     deadline_scope,
     in_thread,
 )
+from orbit_lite.rpc.link.budget import CALL_BYTES
 from orbit_lite.rpc.server.threads import pool
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 
@@ -325,11 +326,11 @@ async def test_a_shed_call_is_not_executed_unless_its_handler_has_begun(blocker,
 
 
 # The largest request is ended. One of many frames must come first, or it may still be incomplete, and smaller.
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "place"), [(30_000, 2), (100_000, 0)], ids=["in one frame", "in many frames"])
 @pytest.mark.parametrize(("other", "executed"), [(InThread(), Executed.NO), (PartlyInThread(), Executed.MAYBE)])
 async def test_a_request_counts_against_the_budget_while_it_waits_for_a_thread(blocker, other, executed, size, place):
-    async with serving(service(blocker.handle), other, max_threads=1, max_waiting=3 * size) as (server, channel):
+    budget = 3 * (size + CALL_BYTES)  # the third request exceeds it only once it waits, too
+    async with serving(service(blocker.handle), other, max_threads=1, max_waiting=budget) as (server, channel):
         asking = await blocker.begin(channel)
         largest = HealthCheckRequest(service="x" * (size + 100))
         waiting = []
