@@ -73,6 +73,10 @@ async def start(places, tmp_path):
         yield start
 
 
+def left_to_others(node):
+    return node._wiring.deploys.left_to_others
+
+
 async def credit_all(node, name, first=0):
     return {*await asyncio.gather(*(node.actor(name, key).invoke("credit") for key in range(first, first + 12)))}
 
@@ -115,7 +119,7 @@ async def test_no_call_fails_while_such_a_node_joins(start):
         tasks.create_task(load())
         new = await start(Account=After, Page=Before)
         assert await credit_all(new, "Account", -12) == {1}
-        await until(lambda: new._left_to_others and old.directory.hosts_of("Page"))
+        await until(lambda: left_to_others(new) and old.directory.hosts_of("Page"))
         await until(lambda: len(old.directory.hosts_of("Account")) == 1)
         is_done.set()
 
@@ -134,7 +138,7 @@ async def test_callers_get_the_reason_once_no_member_serves_the_type(start):
     old = await start(Account=Before)
     await credit_all(old, "Account")
     new = [await start(Account=After) for _ in range(2)]
-    await until(lambda: all(node._left_to_others for node in new))
+    await until(lambda: all(map(left_to_others, new)))
     await until(lambda: len(old.directory.members()) == 3)
     if old.config.raft:
         await until(lambda: len(old.consensus.core.configuration.voters) == 3)
@@ -154,7 +158,7 @@ async def test_a_member_that_refuses_one_type_still_serves_another_for_its_refus
     # Only its first activation refuses the class, so some of the node's own calls are placed on it.
     await until(lambda: all(len(node.directory.hosts_of("Page")) == 2 for node in (first, second)))
     assert [await credit_all(first, name, 12) for name in ("Page", "Account")] == [{1}, {1}]
-    assert [first._left_to_others, second._left_to_others] == [["Page"], ["Account"]]
+    assert [left_to_others(first), left_to_others(second)] == [["Page"], ["Account"]]
 
 
 async def test_a_node_of_another_cluster_takes_the_scheduled_calls_of_the_type(database_url, monkeypatch):
