@@ -37,6 +37,8 @@ _MOVE = "If deploys delete old releases, move the folder out of them, and name i
 _RENAME = "first rename that folder; the runs in it then do not continue"
 #: Advice for a node with `state`, whose database may have been in use before the folder was.
 _IN_DATABASE = "If its state is in the database already, rename that folder instead. "
+#: Advice for a node that a program may have made, and that then takes no flags.
+_IN_PROGRAM = "A program passes such a flag as an argument: OrbitNode(data_dir=...). "
 _log = logging.getLogger("orbit_lite.node")
 
 
@@ -101,7 +103,7 @@ def check_folder(config: NodeConfig) -> None:
     folder = identified(config).data_dir if config.raft else None
     if folder is not None and raft_directory(folder).exists():
         return
-    _check_port(config, "*", folder, given)
+    _check_port(config, "*", folder, given, _IN_PROGRAM)
 
 
 def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
@@ -133,7 +135,7 @@ def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
     _check_port(config, "?" * _HASH_LENGTH, folder, given, _WHOSE + _MOVE)  # `serve` and release 0.6.0 name no project
 
 
-def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None, advice: str = "") -> None:
+def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None, advice: str) -> None:
     """Raise ConfigurationError if this node has run on the same port before, with its state in another place.
 
     Earlier starts are known from *notes*: small files in which each node on this machine records where its state is.
