@@ -463,13 +463,14 @@ def test_ctrl_c_cancels_the_call(channel: BlockingChannel, echo: Echo, method: s
 # ---------------------------------------------------------------- threads and loops
 
 
-def loop_threads() -> list[threading.Thread]:
-    """Return our threads, but not those of `orbit_lite.grpcio`, which outlive its tests."""
-    others = ("orbit-lite grpcio", "orbit-lite callbacks")
-    return [one for one in threading.enumerate() if one.name.startswith("orbit-lite") and one.name not in others]
+@pytest.fixture
+def loop_threads():
+    """A function that returns our threads, but not those of earlier tests: some serve a whole process."""
+    earlier = threading.enumerate()
+    return lambda: [one for one in threading.enumerate() if one.name.startswith("orbit-lite") and one not in earlier]
 
 
-def test_one_thread_starts_with_the_first_call_and_ends_with_close(port: int) -> None:
+def test_one_thread_starts_with_the_first_call_and_ends_with_close(loop_threads, port: int) -> None:
     before = len(loop_threads())
     channel = BlockingChannel("127.0.0.1", port)
     assert len(loop_threads()) == before
@@ -483,7 +484,7 @@ def test_one_thread_starts_with_the_first_call_and_ends_with_close(port: int) ->
         channel.stub(EchoStub).say(StringValue("a"))
 
 
-def test_many_threads_share_a_channel(channel: BlockingChannel) -> None:
+def test_many_threads_share_a_channel(loop_threads, channel: BlockingChannel) -> None:
     got: list[str] = []
     say = channel.stub(EchoStub).say
 
@@ -519,7 +520,7 @@ def test_close_ends_the_calls_of_other_threads(port: int, echo: Echo, method: st
     assert [isinstance(error, Cancelled) for error in errors] == [True]
 
 
-async def test_a_coroutine_is_told_to_use_the_other_channel(port: int) -> None:
+async def test_a_coroutine_is_told_to_use_the_other_channel(loop_threads, port: int) -> None:
     channel = BlockingChannel("127.0.0.1", port)
     with pytest.raises(ConfigurationError, match="use Channel"):
         channel.stub(EchoStub).say(StringValue("a"))
@@ -556,7 +557,7 @@ def test_methods_and_requests_that_do_not_fit_are_refused(channel: BlockingChann
         channel.stub(EchoStub).join(requests())
 
 
-def test_an_open_channel_that_is_dropped_warns_and_ends(port: int) -> None:
+def test_an_open_channel_that_is_dropped_warns_and_ends(loop_threads, port: int) -> None:
     channel = BlockingChannel("127.0.0.1", port)
     channel.stub(EchoStub).say(StringValue("a"))
     with pytest.warns(ResourceWarning, match="was not closed"):  # noqa: PT031  # both are one on PyPy

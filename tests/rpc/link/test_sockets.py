@@ -6,6 +6,7 @@ import os
 import select
 import socket
 from contextlib import closing
+from weakref import WeakKeyDictionary
 
 import pytest
 
@@ -46,7 +47,8 @@ def test_probes_stay_slow_if_their_count_ends_the_connection():
 
 
 @pytest.mark.pypy
-def test_loops_in_a_row_need_no_more_read_buffers_but_open_loops_share_none():
+def test_loops_in_a_row_need_no_more_read_buffers_but_open_loops_share_none(monkeypatch):
+    monkeypatch.setattr("orbit_lite.rpc.link.sockets._read_buffers", WeakKeyDictionary())  # no earlier test's loops
     loops, buffers = [], []  # they stay, as on PyPy until its collector has run
     with closing(asyncio.new_event_loop()) as lasting:
         own = read_buffer(lasting)
