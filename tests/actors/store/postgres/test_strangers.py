@@ -199,12 +199,7 @@ async def test_reads_fail_no_write_of_a_stranger_and_see_each(database_url: str,
                 ended.add(name)
                 await working
             # A write that arrives together with a read takes the actor over.
-            first, noted, last = await asyncio.gather(reader.peek(), reader.note(), reader.peek())
-            assert (noted, await reader.peek()) == (5, 5)
-            if kind == "raft":  # calls that wait for their actor's placement arrive in any order
-                assert {first, last} <= {4, 5}
-            else:
-                assert (first, last) == (4, 5)
+            assert await asyncio.gather(reader.peek(), reader.note(), reader.peek()) == [4, 5, 5]
             assert await writer.note() == 6
 
 
