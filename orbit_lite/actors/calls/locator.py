@@ -15,6 +15,7 @@ from orbit_lite.actors.call import ActorCall, Stage
 from orbit_lite.actors.calls.cell import Cell
 from orbit_lite.actors.calls.population import Population
 from orbit_lite.actors.calls.routing import Forward, route
+from orbit_lite.actors.calls.seekers import Seekers
 from orbit_lite.actors.definition import ActorDefinition, check_names
 from orbit_lite.actors.patience import current_tries
 from orbit_lite.actors.threads import current_step
@@ -50,6 +51,7 @@ class Locator:
         self._population = population
         self._shared = population.shared
         self._ownership = population.shared.ownership
+        self._seekers = Seekers()
 
     async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
         """Find where a call runs. Return the actor's cell on this node, or the node to forward the call to.
@@ -144,7 +146,11 @@ class Locator:
     async def _find_place(self, call: ActorCall, actor_type: ActorDefinition | None, forwards: int) -> Cell | Forward:
         is_admitted = False
         while True:
-            forward = await self._route(call, actor_type is not None, forwards)
+            self._seekers.add(call)
+            try:
+                forward = await self._route(call, actor_type is not None, forwards)
+            finally:
+                self._seekers.remove(call)
             if forward is not None:
                 return forward
             if (cell := self._population.cells.get(call.reference)) is not None:
@@ -169,7 +175,11 @@ class Locator:
         while True:
             cell = self._population.cells.get(reference)
             if epoch is not None and (cell is None or cell.epoch == epoch):
-                return None
+                if self._seekers.is_first(call):
+                    return None
+                await self._seekers.wait(call)
+                epoch = ownership.epoch_of(reference)
+                continue
             if cell is not None and epoch is not None:
                 cell.lifecycle.drop()  # other nodes may have run the actor since the cell's epoch
                 await self._end_here(cell, call)

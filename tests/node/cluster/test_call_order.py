@@ -1,0 +1,77 @@
+"""Calls that wait on one node for the placement of their actor keep their order."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import OrbitNode, actor
+from orbit_lite.model import AddressableReference
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class Numbers:
+    last: int = 0
+
+
+@actor("Durable")
+class Durable:
+    state: Numbers
+
+    async def draw(self) -> int:
+        self.state.last += 1
+        return self.state.last
+
+
+@actor("Stateless")
+class Stateless:
+    last = 0
+
+    async def draw(self) -> int:
+        self.last += 1
+        return self.last
+
+
+@pytest.fixture(params=["raft", "raft and postgres", "postgres", "etcd"])
+def settings(request, tmp_path):
+    raft = {"data_dir": tmp_path / "node", "new_cluster": True}
+    if request.param == "raft":
+        return raft
+    url = request.getfixturevalue("database_url")
+    if request.param == "raft and postgres":
+        return {**raft, "state": url}
+    return {"state": url, "directory": url if request.param == "postgres" else request.getfixturevalue("etcd_url")}
+
+
+@pytest.fixture
+async def node(settings):
+    async with OrbitNode(port=0, actors=[Durable, Stateless], **settings) as node:
+        yield node
+
+
+async def draw_until_active(node, cls, key, *, cancels=False):
+    """Begin one call in each turn of the loop, until the actor is active. Return the numbers that they have drawn."""
+    reference, proxy = AddressableReference.of(cls.__name__, key), node.actor(cls, key)
+    tasks = []
+
+    async def draw():
+        return None if node.actors.view(reference) else await proxy.draw()
+
+    while not node.actors.view(reference):
+        if cancels and len(tasks) % 3 == 2:
+            tasks[-2].cancel()
+        tasks.append(asyncio.create_task(draw()))
+        await asyncio.sleep(0 if len(tasks) < 500 else 0.1)  # else a slow placement would fill the mailbox
+    await asyncio.wait(tasks)
+    return [task.result() for task in tasks if not task.cancelled() and task.result() is not None]
+
+
+@pytest.mark.parametrize("cancels", [False, True])
+@pytest.mark.parametrize("cls", [Durable, Stateless])
+async def test_calls_that_wait_for_a_placement_run_in_their_order(node, cls, cancels):
+    for key in range(5):
+        drawn = await draw_until_active(node, cls, key, cancels=cancels)
+        assert drawn
+        assert drawn == sorted(drawn)
