@@ -151,9 +151,12 @@ class Locator:
                 forward = await self._route(call, actor_type is not None, forwards)
             finally:
                 self._seekers.remove(call)
+            cell = self._population.cells.get(call.reference)
             if forward is not None:
+                if cell is not None and not cell.epoch:
+                    await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
                 return forward
-            if (cell := self._population.cells.get(call.reference)) is not None:
+            if cell is not None:
                 return cell
             if actor_type is None:
                 raise AddressableNotFound(str(call.reference))
@@ -200,8 +203,6 @@ class Locator:
                 raise
             forward = route(reference, home, self_id=self._shared.node_id, is_hosted=is_hosted, attempts=forwards)
             if forward is not None:
-                if cell is not None and not cell.epoch:
-                    await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
                 return forward
             if (epoch := ownership.epoch_of(reference)) is None:
                 if (deploys := self._shared.deploys) is not None and reference.addressable_type in deploys.refused:

@@ -1,12 +1,14 @@
 """Calls that wait on one node for the placement of their actor keep their order."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import OrbitNode, actor
+from orbit_lite import OrbitNode, actor, read_only
 from orbit_lite.model import AddressableReference
+from tests.actors.store.postgres.faults import until
 
 pytestmark = pytest.mark.slow
 
@@ -75,3 +77,40 @@ async def test_calls_that_wait_for_a_placement_run_in_their_order(node, cls, can
         drawn = await draw_until_active(node, cls, key, cancels=cancels)
         assert drawn
         assert drawn == sorted(drawn)
+
+
+async def test_a_call_that_waits_for_its_actor_to_leave_delays_no_later_call():
+    begun, may_end = [], asyncio.Event()
+
+    @actor("Ticker")
+    class Ticker:
+        @read_only
+        async def hold(self) -> None:
+            begun.append(self)
+            await may_end.wait()
+
+        @read_only
+        async def ticks(self) -> AsyncIterator[int]:
+            yield 1
+
+    async def hold(key):
+        await node.actor(Ticker, key, timeout=600).hold()  # longer than the later call may wait
+
+    async with OrbitNode(port=0, node_id="a", actors=[Ticker]) as node:
+
+        def has_moved(key):
+            return node.directory.known_home(AddressableReference.of("Ticker", key)) != node.node_id
+
+        held = asyncio.gather(*map(hold, range(20)), return_exceptions=True)
+        await until(lambda: len(begun) == 20)
+        async with OrbitNode(port=0, node_id="b", actors=[Ticker], seed_nodes=[f"a@{node.url}"]):
+            await until(lambda: any(map(has_moved, range(20))))
+            key = next(filter(has_moved, range(20)))
+            early = asyncio.create_task(hold(key))
+        await until(lambda: not has_moved(key))
+        try:
+            assert [tick async for tick in node.actor(Ticker, key).ticks()] == [1]
+            assert not early.done()
+        finally:
+            may_end.set()
+            await asyncio.gather(held, early, return_exceptions=True)
