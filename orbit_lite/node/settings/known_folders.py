@@ -38,7 +38,7 @@ _RENAME = "first rename that folder; the runs in it then do not continue"
 #: Advice for a node with `state`, whose database may have been in use before the folder was.
 _IN_DATABASE = "If its state is in the database already, rename that folder instead. "
 #: Advice for a node that a program may have made, and that then takes no flags.
-_IN_PROGRAM = "A program passes such a flag as an argument: OrbitNode(data_dir=...). "
+_IN_PROGRAM = "A program passes such a flag as an argument: OrbitNode(data_dir=...), or port= for --grpc-port. "
 _log = logging.getLogger("orbit_lite.node")
 
 

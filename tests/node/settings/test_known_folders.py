@@ -55,7 +55,7 @@ async def test_a_wrong_working_folder_or_a_forgotten_flag_is_refused(run_once, p
         OrbitNode(port=port, **mistaken)
     cluster = " --cluster-id shop" if "cluster_id" in usual else ""
     assert f"--data-dir {folder}{cluster}." in refusal.value.message
-    assert "OrbitNode(data_dir=...)" in refusal.value.message
+    assert "OrbitNode(data_dir=...), or port= for --grpc-port" in refusal.value.message
     assert not list((tmp_path / "wrong").iterdir())
 
 
