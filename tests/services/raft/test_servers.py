@@ -186,17 +186,26 @@ async def test_a_stranger_is_refused(members):
     assert node.get_current_term() < 99
 
 
-async def test_a_first_write_names_the_founder_that_it_waits_for(members):
+@pytest.fixture
+def time_limit(request):
+    """Seconds for a write that must run out of time.
+
+    Under uvloop they are real. So they must outlast a stall, but end within the 2 seconds that a member gets to answer.
+    """
+    return 1.5 if request.config.option.uvloop else 0.3
+
+
+async def test_a_first_write_names_the_founder_that_it_waits_for(members, time_limit):
     members.stores = {name: founded_store(NAMES) for name in NAMES}
     nodes = [await members.start(name) for name in (A, B)]
     for node in nodes:
         await node.read()
     for node in nodes:
         with pytest.raises(OrbitError, match=r"\(default:c\) does not answer"):
-            await node.propose("book", b"x", timeout=0.3)
+            await node.propose("book", b"x", timeout=time_limit)
 
 
-async def test_a_first_write_names_a_founder_that_accepts_connections_but_is_silent(members):
+async def test_a_first_write_names_a_founder_that_accepts_connections_but_is_silent(members, time_limit):
     members.stores = {name: founded_store(NAMES) for name in NAMES}
     nodes = [await members.start(name) for name in (A, B)]
     for node in nodes:
@@ -205,7 +214,7 @@ async def test_a_first_write_names_a_founder_that_accepts_connections_but_is_sil
     async with await asyncio.start_server(lambda _, writer: writers.append(writer), "127.0.0.1", members.ports[C]):
         try:
             with pytest.raises(OrbitError, match=r"\(default:c\) did not say in time"):
-                await nodes[0].propose("book", b"x", timeout=0.3)
+                await nodes[0].propose("book", b"x", timeout=time_limit)
         finally:
             for writer in writers:
                 writer.close()
