@@ -3,8 +3,8 @@
 Each call looks up the actor's home by itself, with its own time limit and its own errors. The lookups may end in any
 order, so a call whose actor runs here then waits for the earlier calls.
 
-A call that finds its actor active needs no lookup, and may overtake these. If it had to queue too, busy callers would
-never let the queue end.
+Most calls that find their actor active skip the lookup, and may overtake these. If they had to queue too, busy callers
+would never let the queue end. A node's own streams never skip it, so they wait for the lookups that still run.
 """
 
 from __future__ import annotations
