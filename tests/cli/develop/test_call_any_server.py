@@ -26,6 +26,7 @@ from orbit_lite.rpc import (
 from orbit_lite.services import GrpcHealthService, reflection_services
 from orbit_proto.grpc.health.v1 import HealthCheckRequest
 from orbit_proto.orbit.shared import MessageProto
+from tests import needs
 from tests.rpc.web.hosting import hosted
 
 CHECK, STREAM = "grpc.health.v1.Health/Check", "orbit.shared.ConnectionService/OpenStream"
@@ -191,3 +192,23 @@ async def test_no_hint_names_an_option_of_another_command(ask, kind):
 async def test_the_hint_for_a_refusal_names_the_options_for_a_token_and_a_certificate(ask, refusal):
     told = await ask([Echo(refusal("no"))], STREAM, *DESCRIPTORS)
     assert re.search(r"hint: .*--header.*--certificate", told.err)
+
+
+@needs.unix_sockets
+@pytest.mark.parametrize("form", ["unix:s", "unix:{}/s", "unix://{}/s"])
+async def test_call_describe_and_health_reach_a_unix_socket(form, orbit, tmp_path_factory, monkeypatch):
+    folder = tmp_path_factory.mktemp("unix")
+    monkeypatch.chdir(folder)
+    address = form.format(folder)
+    services = [GrpcHealthService()]
+    async with Server([*services, *reflection_services(services)]) as server:
+        await server.start(address)
+        for arguments, expected in [
+            (("call", address, CHECK), "SERVING"),
+            (("call", address, "describe", "grpc.health.v1.Health"), "rpc Check"),
+            (("health", address), "SERVING"),
+            (("health", "--endpoint", address), "SERVING"),
+        ]:
+            told = await asyncio.to_thread(orbit, *arguments)
+            assert (told.status, told.err) == (0, "")
+            assert expected in told.out
