@@ -36,6 +36,7 @@ VERSIONS = {
     "eadc911f": "0.13.0",
     "eeebc692": "0.14.0",
     "4d2c1fbf": "0.15.0",
+    "2f2db5f3": "0.16.0",
 }
 RELEASES = tuple(VERSIONS)
 

@@ -9,31 +9,9 @@ from releases import RELEASES, ROOT, NoHistory, unpack
 from tests import needs
 from tests.docs.test_pages import follow
 
-BY_TRUE = "Declare it `-> bool`, and `return True`"
-
-
-def admitting_by_true(last_line, arguments=""):
-    """Return the changes to a page's guards that end with this line."""
-    declared = f"(call: ServerCall{arguments}) -> "
-    return [(BY_TRUE, f"{declared}None", f"{declared}bool"), (BY_TRUE, last_line, f"{last_line}\n    return True")]
-
-
 #: What a reader of a page must change: words of the step in "Before you upgrade", the page's text, and the new text.
 #: Empty this table after a release.
-STEPS = {
-    "docs/grpc/metadata.md": admitting_by_true('raise Unauthenticated("the token is missing or wrong")'),
-    "docs/grpc/production.md": [
-        (BY_TRUE, "def check_token(call: ServerCall) -> None", "def check_token(call: ServerCall) -> bool"),
-        (BY_TRUE, "user.set(name)\n            return\n", "user.set(name)\n            return True\n"),
-    ],
-    "docs/grpc/proxy.md": admitting_by_true('raise PermissionDenied("call through the proxy")', "[Any, Any]"),
-    "docs/grpc/tls.md": admitting_by_true("""raise PermissionDenied("these are Ada's notes")"""),
-    "docs/grpc/web.md": [
-        *admitting_by_true('raise Unauthenticated("log in first")'),
-        admitting_by_true('raise Unauthenticated("the token is missing or wrong")')[-1],
-    ],
-    "docs/network/pool.md": [("Leave such a setting out", "    connect_timeout=5,\n", "")],
-}
+STEPS = {}
 MARKS = {"README.md": [pytest.mark.gate], "docs/app/django-tasks.md": [needs.django_tasks]}
 
 

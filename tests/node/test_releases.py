@@ -58,14 +58,14 @@ async def start(monkeypatch):
     [
         ("0.1.0", None, ADVICE),
         ("0.9.0", "5", ADVICE),
-        ("0.14.0", "5", ADVICE),
-        ("0.15.0", "4", "without that setting"),
-        ("0.15.0", None, "without that setting"),
-        ("0.15.0", "5", "without that setting"),
-        ("0.15.0", "6", ""),
-        ("0.15.0+ours", "6", ""),
-        ("0.16.0.dev0", "6", ""),
-        ("1.0.0", "7", ""),
+        ("0.15.0", "6", ADVICE),
+        ("0.16.0", "5", "without that setting"),
+        ("0.16.0", None, "without that setting"),
+        ("0.16.0", "6", "without that setting"),
+        ("0.16.0", "7", ""),
+        ("0.16.0+ours", "7", ""),
+        ("0.17.0.dev0", "7", ""),
+        ("1.0.0", "8", ""),
     ],
 )
 def test_only_a_release_before_the_last_or_one_that_acts_as_an_older_one_is_a_problem(version, steps, advice):
@@ -103,7 +103,7 @@ async def test_an_old_node_that_starts_later_stops_nobody_and_is_reported_while_
 
 
 async def test_a_node_runs_beside_the_last_release(start, tmp_path):
-    old = await start("old", LAST_RELEASE, "6", data_dir=tmp_path / "old", new_cluster=True, secure=False)
+    old = await start("old", LAST_RELEASE, "7", data_dir=tmp_path / "old", new_cluster=True, secure=False)
     new = await start("new", data_dir=tmp_path / "new", join=[old.url])
     await until(lambda: len(new._releases._directory.members()) == 2)
     assert (new.state, new._refusal, new._releases._doubtful()) == (NodeState.ACTIVE, None, set())

@@ -39,7 +39,7 @@ USES = [
 @pytest.fixture(autouse=True)
 def release_with_first_formats(monkeypatch):
     """Add a release that reads only the first entries and schema, since the last release lacks none of today's."""
-    monkeypatch.setitem(RELEASED, "0.6.0", {"steps": 6})
+    monkeypatch.setitem(RELEASED, "0.6.0", {"steps": 7})
     monkeypatch.setitem(node_config._RELEASES, "0.6.0", "0.6.0")
 
 
@@ -69,7 +69,7 @@ async def test_later_formats_wait_until_the_setting_allows_them_and_then_end_the
             assert await node.actor(Account, 1).book(Decimal(1)) == balance
             if not store:
                 await node.consensus.take_snapshot()
-    async with held_at("0.15.0", **place) as node:
+    async with held_at("0.16.0", **place) as node:
         assert [await use(node) for use in USES] == [None, None, ["row"], None]
     await expect_no_way_back(**place)
     async with held_at(None, **place) as node:
@@ -92,13 +92,13 @@ async def test_one_member_with_the_setting_holds_the_others_back(tmp_path):
             await free.actor(Diary, 1).write("row")
 
 
-@pytest.mark.parametrize("value", ["0.14.0", "0.15", "c440b405", "9.0.0", 2])
+@pytest.mark.parametrize("value", ["0.15.0", "0.16", "c440b405", "9.0.0", 2])
 def test_a_value_that_is_no_release_is_refused_with_the_list_of_releases(value):
-    with pytest.raises(ConfigurationError, match=r"compatible_with.*0\.15\.0"):
+    with pytest.raises(ConfigurationError, match=r"compatible_with.*0\.16\.0"):
         held_at(value)
 
 
 async def test_doctor_names_the_nodes_that_hold_formats_back(capsys):
-    async with held_at("0.15.0") as node:
+    async with held_at("0.16.0") as node:
         await asyncio.to_thread(main, ["doctor", "--json", "--endpoint", node.url])
-    assert f"compatible_with=0.15.0 on {node.node_id} holds later formats back" in capsys.readouterr().out
+    assert f"compatible_with=0.16.0 on {node.node_id} holds later formats back" in capsys.readouterr().out

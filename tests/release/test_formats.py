@@ -31,7 +31,7 @@ LAST = RELEASES[-1]
 #: Tags of members that the last release lacks. It keeps any tag, and ignores these.
 NEW_TAGS = ()
 #: Tags that the last release writes only for its predecessors, and never reads.
-DROPPED_TAGS = ("orbit-lite.ids", "orbit-lite.receipts")
+DROPPED_TAGS = ()
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import Counter
-from collections.abc import Callable
 
 from orbit_lite.actors.backlog.admission import Admission
 from orbit_lite.actors.call import ActorCall
@@ -44,8 +43,6 @@ class Engine:
     ) -> None:
         self.telemetry = Telemetry(None)
         self.launchers = Launchers()
-        #: Whether all members read what version 7 of `STEPS_VERSION` saves, which release 0.15.0 does not.
-        self.has_version_7: Callable[[], bool] = lambda: True
 
         self.system = system
         self.declared = declared

@@ -77,7 +77,6 @@ def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Fi
         clock=host.now,
         program=host.program,
         may_queue=bool(engine.declared.queues),
-        may_move_time=engine.has_version_7,
     )
 
 

@@ -96,7 +96,6 @@ class Replay:
         clock: returns the time in Unix milliseconds. A timeout that changed code has added counts from this time.
         program: the `program_digest` of the running code, which changes with a deploy.
         may_queue: whether calls of the actor's own workflows may begin to wait in their queues.
-        may_move_time: returns whether all members, also after a rollback, read `StepRow.moves_time`.
         is_trial: whether this replay only shows where the code would go; see `trials`.
     """
 
@@ -113,14 +112,12 @@ class Replay:
         clock: Callable[[], int],
         program: str,
         may_queue: bool = True,
-        may_move_time: Callable[[], bool] = lambda: True,
         is_trial: bool = False,
     ) -> None:
         values = parse_arguments(run.arguments)
         binding = binding_for(method, values)
         arguments = binding.method.take(values, run.stamps or repeat(run.assumed))
         self.method = method
-        self.may_move_time = may_move_time
         self._clock = clock
         self._is_trial = is_trial
         #: The rows from which a trial begins. They grow only while a trial may be needed.

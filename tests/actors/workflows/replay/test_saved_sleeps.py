@@ -6,10 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from orbit_lite.actors.runs.rows import StepRow
 from orbit_lite.actors.workflows.replay import proof
-from orbit_lite.model.formats import RELEASED
-from orbit_lite.node import hosting
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -149,28 +146,6 @@ async def test_a_deadline_counts_from_the_step_that_replaces_a_sleep(node):
     run = await deployed_on_day_one(node, reminds)
     await asyncio.sleep(36.5 * DAY)
     assert await run.result() == 7
-
-
-@virtual_time
-async def test_a_rollback_repeats_no_step_that_has_replaced_a_sleep(node, monkeypatch):
-    billed = []
-
-    async def bill(day: int) -> None:
-        billed.append(day)
-
-    async def bills(context, _):
-        began = context.now()
-        await context.step("is due", is_due)
-        await context.step("bill", bill, (context.now() - began).days)
-        await context.wait("paid", timeout="1d")
-
-    monkeypatch.setattr(hosting, "STEPS_VERSION", RELEASED["0.15.0"]["steps"])  # as with `compatible_with`
-    run = await deployed_on_day_one(node, bills)
-    await asyncio.sleep(29.5 * DAY)
-    monkeypatch.setattr(StepRow, "moves_time", property(lambda _: False, lambda *_: None))  # as 0.15.0 reads a row
-    await node.deploy()
-    await asyncio.sleep(DAY)
-    assert (await run.status(), billed) == ("completed", [30])
 
 
 @virtual_time
