@@ -9,7 +9,7 @@ import betterproto
 
 from orbit_lite.codec.compile import codec_of
 from orbit_lite.codec.errors import CodecLimits, DecodeError, EncodeError
-from orbit_lite.codec.faults import culprit, explain
+from orbit_lite.codec.faults import culprit, raise_explained
 from orbit_lite.codec.plan import WRITE_ERRORS, names_apart
 from orbit_lite.codec.wire import Fault, NotedBuffer
 
@@ -31,7 +31,7 @@ def encode(message: betterproto.Message) -> bytes:
     try:
         return codec.encode(message)
     except (*WRITE_ERRORS, RecursionError) as error:
-        raise explain(message, error) from error
+        raise_explained(message, error)
 
 
 def decode(cls: type[M], buffer: bytes | bytearray | memoryview, *, limits: CodecLimits = _DEFAULT_LIMITS) -> M:
@@ -66,7 +66,7 @@ def encoder_of(cls: type[M]) -> Callable[[object], bytes]:
         try:
             return write(message)
         except (*WRITE_ERRORS, RecursionError) as error:
-            raise explain(message, error) from error
+            raise_explained(message, error)
 
     return encode_one
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, NoReturn
 
 import betterproto
 
@@ -12,6 +12,7 @@ from orbit_lite.codec.encoder import value_writer
 from orbit_lite.codec.errors import EncodeError
 from orbit_lite.codec.given import entries_to_send, list_to_send
 from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
+from orbit_lite.codec.redaction import SecretMisfit
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import Fault
 
@@ -42,15 +43,16 @@ def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, obje
     return fault
 
 
-def explain(message: betterproto.Message, error: Exception) -> EncodeError:
-    """Return an EncodeError that names the field whose value cannot be written.
+def raise_explained(message: betterproto.Message, error: Exception) -> NoReturn:
+    """Raise an EncodeError that names the field whose value cannot be written.
 
     Args:
         error: the exception that encoding the message has raised.
     """
     path, reason = (None if isinstance(error, RecursionError) else culprit(message)) or ("", error)
     name = type(message).__name__
-    return EncodeError(f"{name}.{path}" if path else name, _sentence(reason))
+    cause = None if isinstance(reason, SecretMisfit) else error  # a traceback would show its text
+    raise EncodeError(f"{name}.{path}" if path else name, _sentence(reason)) from cause
 
 
 def _sentence(error: Exception) -> str:
@@ -71,13 +73,15 @@ def culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
         try:
             if not is_sent(field, state[field.name]):
                 if field.required:
-                    raise ValueError("the field is required, and is not set")
+                    return field.name, ValueError("the field is required, and is not set")
                 continue
             for suffix, value in _values(field, state[field.name]):
                 if found := _check(field, value):
+                    if field.redacted:  # the path, too, could have a map's key
+                        return field.name, SecretMisfit()
                     return f"{field.name}{suffix}{found[0]}", found[1]
         except WRITE_ERRORS as error:
-            return field.name, error
+            return field.name, SecretMisfit() if field.redacted else error
     return None
 
 
@@ -95,7 +99,7 @@ def check_own_values(message: betterproto.Message) -> None:
             for _, value in _values(field, state[field.name]):
                 write(value)
         except WRITE_ERRORS as error:
-            raise ValueError(f"{field.name}: {error}") from None
+            raise ValueError(f"{field.name}: {SecretMisfit() if field.redacted else error}") from None
 
 
 def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:

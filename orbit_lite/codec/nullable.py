@@ -24,6 +24,7 @@ from orbit_lite.codec.plan import (
     raw_state,
     without_buffers,
 )
+from orbit_lite.codec.redaction import shown_field
 from orbit_lite.codec.scalars import SCALARS
 
 
@@ -88,8 +89,9 @@ class NullableMessage(Message):
 
     def __repr__(self) -> str:
         state = raw_state(self)
-        names = [field.name for field in plan_of(type(self)).held(state) if self.is_set(field.name)]
-        return f"{type(self).__name__}({', '.join([f'{name}={state[name]!r}' for name in names])})"
+        fields = [field for field in plan_of(type(self)).held(state) if self.is_set(field.name)]
+        shown = [shown_field(field, state[field.name]) for field in fields]
+        return f"{type(self).__name__}({', '.join(shown)})"
 
 
 def _exact_class(field: FieldPlan) -> type | None:

@@ -50,6 +50,12 @@ from orbit_lite.cli.telling import warn
     help="What an unset sub-message, oneof member or scalar with presence reads as. Choose none for new code: "
     "dataclasses.replace, asdict and pydantic need it.",
 )
+@click.option(
+    "--redact",
+    multiple=True,
+    metavar="OPTION",
+    help="A custom option, such as csi_secret, that marks a field as secret like debug_redact; repeat for more.",
+)
 @click.option("--check", is_flag=True, help="Write nothing; exit 1 if a file would change.")
 @json_option
 def generate(
@@ -59,6 +65,7 @@ def generate(
     out: Path,
     descriptor_set: Path | None,
     unset: str,
+    redact: tuple[str, ...],
     check: bool,
     as_json: bool,
 ) -> None:
@@ -79,11 +86,12 @@ def generate(
     from orbit_lite.cli.generator.folder import OutputFolder
     from orbit_lite.cli.generator.modules import DESCRIPTORS
 
+    nullable = unset == "none"
     try:
         if descriptor_set is not None:
-            generated = protoc.from_descriptor_set(descriptor_set, sources, nullable=unset == "none")
+            generated = protoc.from_descriptor_set(descriptor_set, sources, nullable=nullable, redact=redact)
         elif sources:
-            generated = protoc.generate(expand_wildcards(sources), include=include, nullable=unset == "none")
+            generated = protoc.generate(expand_wildcards(sources), include=include, nullable=nullable, redact=redact)
         else:
             raise click.UsageError("Missing argument 'FILE...', or the option --descriptor-set.")
     except protoc.ToolsMissing as error:

@@ -39,13 +39,18 @@ _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
 
 
 def files_of(
-    descriptors: Sequence[bytes], sources: Sequence[str] = (), *, nullable: bool = False, standalone: bool = False
+    descriptors: Sequence[bytes],
+    sources: Sequence[str] = (),
+    *,
+    nullable: bool = False,
+    standalone: bool = False,
+    redact: Sequence[str] = (),
 ) -> dict[Path, bytes]:
     """Return the content of each generated file, by its path in the output folder.
 
     The arguments are passed to `Schema`, which describes them. Raises DecodeError and DescriptorError.
     """
-    schema = Schema(descriptors, sources, nullable=nullable, standalone=standalone)
+    schema = Schema(descriptors, sources, nullable=nullable, standalone=standalone, redact=redact)
     files = {Path(DESCRIPTORS): schema.descriptor_set}
     for package in schema.packages.values():
         for folder in Path(*package.path).parents:

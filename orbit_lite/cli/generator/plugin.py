@@ -40,6 +40,21 @@ class _Response(Message):
     file: list[_File] = betterproto.message_field(15)
 
 
+def _options(parameter: str) -> tuple[bool, list[str]]:
+    """Return whether unset fields read as None, and the options to redact by. Raises ConfigurationError."""
+    nullable = False
+    redact = []
+    for given in filter(None, parameter.split(",")):
+        name, _, value = given.partition("=")
+        if name == "redact":
+            redact.append(value)
+        elif given in ("unset=default", "unset=none"):
+            nullable = value == "none"
+        else:
+            raise ConfigurationError(f"the plugin takes unset=none and redact=OPTION, and it got {quote(given)!r}")
+    return nullable, redact
+
+
 def main() -> None:
     """Read a CodeGeneratorRequest from stdin, and write the CodeGeneratorResponse to stdout."""
     if sys.argv[1:] or sys.stdin.isatty():
@@ -47,9 +62,8 @@ def main() -> None:
     response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, PROTO2, LAST_EDITION)
     try:
         request = decode(_Request, sys.stdin.buffer.read())
-        if request.parameter not in ("", "unset=default", "unset=none"):
-            raise ConfigurationError(f"the plugin's only option is unset=none, and it got {quote(request.parameter)!r}")
-        files = files_of(request.proto_file, request.file_to_generate, nullable=request.parameter == "unset=none")
+        nullable, redact = _options(request.parameter)
+        files = files_of(request.proto_file, request.file_to_generate, nullable=nullable, redact=redact)
         response.file = [_File(path.as_posix(), content) for path, content in files.items()]
     except OrbitError as error:
         response.error = str(error)

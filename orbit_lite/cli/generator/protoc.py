@@ -51,7 +51,12 @@ class Generated:
 
 
 def generate(
-    sources: Sequence[str], *, include: Sequence[Path], nullable: bool = False, standalone: bool = False
+    sources: Sequence[str],
+    *,
+    include: Sequence[Path],
+    nullable: bool = False,
+    standalone: bool = False,
+    redact: Sequence[str] = (),
 ) -> Generated:
     """Run protoc on .proto files, and generate Python modules for them and for all files that they import.
 
@@ -62,6 +67,7 @@ def generate(
         include: the folders in which imports are looked up. orbit-lite's own .proto files are searched last.
         nullable: whether a field that tracks its presence reads as None while it is unset (`--unset none`).
         standalone: whether to use neither orbit-lite's .proto files nor its classes.
+        redact: the names of the custom options that mark a field as secret (`--redact`).
 
     Raises:
         ToolsMissing: protoc is not installed.
@@ -99,7 +105,8 @@ def generate(
             )
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
         names = [_import_name(path, include) for path in found]
-        files = files_of(decode(FileSet, output.read_bytes()).file, names, nullable=nullable, standalone=standalone)
+        descriptors = decode(FileSet, output.read_bytes()).file
+        files = files_of(descriptors, names, nullable=nullable, standalone=standalone, redact=redact)
         return Generated(files, tuple(said))
 
 
@@ -148,7 +155,9 @@ def _shortened(folder: Path) -> str:
         return str(folder)
 
 
-def from_descriptor_set(path: Path, sources: Sequence[str] = (), *, nullable: bool = False) -> Generated:
+def from_descriptor_set(
+    path: Path, sources: Sequence[str] = (), *, nullable: bool = False, redact: Sequence[str] = ()
+) -> Generated:
     """Generate Python modules for the .proto files in the FileDescriptorSet at `path`. Raises OrbitError.
 
     If `sources` names some of those files, generate modules only for them and for the files that they import.
@@ -156,7 +165,7 @@ def from_descriptor_set(path: Path, sources: Sequence[str] = (), *, nullable: bo
     try:
         if not (descriptors := decode(FileSet, _read_set(path)).file):
             raise ParseError(f"{quote(str(path))!r} describes no files")
-        return Generated(files_of(descriptors, sources, nullable=nullable), ())
+        return Generated(files_of(descriptors, sources, nullable=nullable, redact=redact), ())
     except OSError as error:
         raise IoError(f"cannot read {quote(str(path))!r}: {error.strerror}") from error
     except DecodeError as error:

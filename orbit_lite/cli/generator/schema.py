@@ -12,7 +12,7 @@ from betterproto.casing import sanitize_name
 
 from orbit_lite.cli.generator import library, names
 from orbit_lite.codec import DecodeError, Message, decode, encode
-from orbit_lite.codec.declarations import declared, extensions_of, get, is_map_entry, option
+from orbit_lite.codec.declarations import declared, extensions_of, get, is_map_entry, is_repeated, kind_of, option
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError, DescriptorPool, FileSet
 from orbit_lite.codec.editions import unhonoured
 from orbit_lite.codec.wire import MAX_FIELD_NUMBER
@@ -98,10 +98,17 @@ class Schema:
             or a copy of one.
         standalone: whether to generate all classes, and take none from orbit_proto. This is how orbit_proto itself is
             generated.
+        redact: the names of the custom options that mark a field as secret, as `debug_redact` does.
     """
 
     def __init__(
-        self, files: Sequence[bytes], sources: Sequence[str], *, nullable: bool = False, standalone: bool = False
+        self,
+        files: Sequence[bytes],
+        sources: Sequence[str],
+        *,
+        nullable: bool = False,
+        standalone: bool = False,
+        redact: Sequence[str] = (),
     ) -> None:
         self.nullable = nullable
         self.pool = DescriptorPool()
@@ -111,6 +118,8 @@ class Schema:
         self._files = dict(map(self._read, files))
         if unknown := [name for name in sources if name not in self._files]:
             raise DescriptorError(f"the descriptor set has no file {quote(unknown[0])!r}")
+        for name in redact:
+            self.pool._secret_options.update(_numbers_of_option(self.pool, name))
         wanted = list(sources or self._files)
         for name in wanted:
             wanted += [other for other in self._imports[name] if other in self._files and other not in wanted]
@@ -240,6 +249,25 @@ def is_in_betterproto(full_name: str) -> bool:
     """Return whether betterproto ships a class for this message type, such as `google.protobuf.FieldOptions`."""
     package, _, name = full_name.rpartition(".")
     return package == "google.protobuf" and hasattr(pb, name)
+
+
+def _numbers_of_option(pool: DescriptorPool, name: str) -> list[int]:
+    """Return the numbers of the custom options of fields that have this name, with or without their package.
+
+    Raises DescriptorError if there is none, or if the option could not mark any field as secret.
+    """
+    options = pool._extensions_of("google.protobuf.FieldOptions")
+    found = [one.descriptor for full_name, one in options.items() if name in (full_name, one.descriptor.name)]
+    problem = f"cannot redact by {quote(name)!r}"
+    if not found:
+        known = ", ".join(sorted(options)) or "none"
+        raise DescriptorError(f"{problem}: no file declares such an option of fields. These files declare {known}")
+    for extension in found:
+        if kind_of(extension) != "bool" or is_repeated(extension):
+            raise DescriptorError(f"{problem}: the option's type must be bool")
+        if option(extension, "retention", 0) == pb.FieldOptionsOptionRetention.RETENTION_SOURCE:
+            raise DescriptorError(f"{problem}: protoc omits an option with `retention = RETENTION_SOURCE`")
+    return [extension.number for extension in found]
 
 
 def _classes_of(name: str, item: Any) -> tuple[str, ...]:

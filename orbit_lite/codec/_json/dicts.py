@@ -24,6 +24,7 @@ from orbit_lite.codec._json.writer import Writer
 from orbit_lite.codec.enums import members_of
 from orbit_lite.codec.given import entries_to_send, is_numpy, list_to_keep, list_to_send
 from orbit_lite.codec.plan import FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
+from orbit_lite.codec.redaction import SECRET_MISFIT, without_secret
 from orbit_lite.codec.values import with_nanosecond
 
 Casing = Callable[[str], str]
@@ -108,8 +109,15 @@ class DictWriter:
         return written
 
     def _write_field(self, column: Column, show: Convert | None, value: Any, around: tuple[type, ...]) -> Any:
-        if column.is_single:
-            return self._write_single(column, show, value, around)
+        write = self._write_single if column.is_single else self._write_several
+        try:
+            return write(column, show, value, around)
+        except (JsonError, ValueError):
+            if column.field.redacted:
+                raise JsonError(column.name, SECRET_MISFIT) from None
+            raise
+
+    def _write_several(self, column: Column, show: Convert | None, value: Any, around: tuple[type, ...]) -> Any:
         if column.field.key is not None:
             entries = entries_to_send(value)
             return {_python_scalar(key): self._write_single(column, show, item, around) for key, item in entries}
@@ -275,7 +283,8 @@ class DictReader:
             try:
                 values[column.name] = read(column, value, before if state and is_sent(column.field, before) else None)
             except ValueError as error:
-                raise ValueError(f"{cls.__name__}.{column.name}: {located('', error).problem}") from None
+                problem = located("", without_secret(column.field, error)).problem
+                raise ValueError(f"{cls.__name__}.{column.name}: {problem}") from None
         return values
 
     def merge(self, message: Any, given: Mapping[str, Any]) -> Any:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from orbit_lite.codec._json import values as leaves
+from orbit_lite.codec._json.extensions import known_extensions
 from orbit_lite.codec._json.messages import Json, name_of, shown
 from orbit_lite.codec._json.source import (
     Function,
@@ -23,7 +24,7 @@ from orbit_lite.codec._json.source import (
 )
 from orbit_lite.codec._json.tables import Column, Table
 from orbit_lite.codec.encoder import _choose
-from orbit_lite.codec.plan import UNSET
+from orbit_lite.codec.plan import UNSET, FieldPlan
 
 #: Returns the code that stores the value of an expression.
 Store = Callable[[str], str]
@@ -54,7 +55,8 @@ def message_reader(table: Table, link: Link) -> Function:
         known = _choose(branches) if branches else "pass"
     loop = f"try: x = index[key]\nexcept KeyError: pass\nelse:\n{inside(known)}\n  continue"
     loop += "\nr.unknown(table, m, key, v, depth)"
-    lines.append(with_step(f"for key, v in value.items():\n{inside(loop)}", "step_of(table, key)"))
+    members = f"for key, v in value.items():\n{inside(loop)}"
+    lines.append(with_step(members, "step_of(table, key)", "field_of(table, key)"))
     if table.required:
         lines.append("r.check_required(table, m)")
     return function_of("r, value, depth", [*lines, "return m"], names, link)
@@ -155,6 +157,12 @@ def _second_member(table: Table, members: Mapping[str, Json], chosen: str) -> Va
     return ValueError(f"{shown(first)} is given too, and only one of {column.field.oneof} may be")
 
 
+def _field_of(table: Table, key: Any) -> FieldPlan | None:
+    """Return the field or the extension that a member of an object stands for, if any."""
+    found = table.by_key.get(key) or known_extensions(table.cls).get(key)
+    return None if found is None else found.field
+
+
 def _new_key(kind: str, name: Any, entries: Mapping[Any, Any]) -> Any:
     try:
         key = leaves.read_key(kind, name)
@@ -173,6 +181,7 @@ def _without_ignored(items: list[Any] | dict[Any, Any]) -> list[Any] | dict[Any,
 
 _NAMES: Names = {
     "check_once": _check_once,
+    "field_of": _field_of,
     "new": object.__new__,
     "new_key": _new_key,
     "no_object": lambda cls, value: leaves.unexpected(f"an object ({name_of(cls)})", value),

@@ -23,13 +23,20 @@ from orbit_lite.codec._json.messages import TooDeep, at, member
 from orbit_lite.codec._json.tables import Column
 from orbit_lite.codec.compile import _compiled
 from orbit_lite.codec.plan import UNSET
+from orbit_lite.codec.redaction import without_secret
 
 Names = dict[str, Any]
 Function = Callable[..., Any]
 #: Returns the function for the class of a sub-message.
 Link = Callable[[type[Any]], Function]
 
-_NAMES: Names = {"TooDeep": TooDeep, "at": at, "entry": partial(member, ""), "unset": UNSET}
+_NAMES: Names = {
+    "TooDeep": TooDeep,
+    "at": at,
+    "entry": partial(member, ""),
+    "unset": UNSET,
+    "without_secret": without_secret,
+}
 
 #: The compiled sources of `member_function`. There is one for each type of field, whatever the schemas.
 _ENCLOSERS: dict[str, Function] = {}
@@ -80,9 +87,14 @@ def inside(code: str) -> str:
     return indent(code, "  ")
 
 
-def with_step(code: str, step: str) -> str:
-    """Return code that puts the expression `step` in front of the path of any error in `code`."""
-    return f"try:\n{inside(code)}\nexcept ValueError as error: raise at({step}, error) from error.__cause__"
+def with_step(code: str, step: str, field: str = "None") -> str:
+    """Return code that puts the expression `step` in front of the path of any error in `code`.
+
+    Args:
+        field: an expression for the plan of the field that the step enters, if it enters one.
+    """
+    handler = f"error = without_secret({field}, error)\nraise at({step}, error) from error.__cause__"
+    return f"try:\n{inside(code)}\nexcept ValueError as error:\n{inside(handler)}"
 
 
 def usual_test(column: Column) -> str:

@@ -31,6 +31,7 @@ from orbit_lite.codec._json.writer_source import field_writer, message_printer, 
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
 from orbit_lite.codec.plan import UNSET, WRITE_ERRORS, converted, raw_state
+from orbit_lite.codec.redaction import without_secret
 from orbit_lite.errors import SerializationError
 
 _dump = compact_writer(check_circular=False)
@@ -135,7 +136,8 @@ class Writer:
             try:
                 shown[field.json_name] = _field_writer_of(column)(self, value, depth)
             except ValueError as error:
-                raise at(f".{field.json_name}", error) from error.__cause__
+                problem = without_secret(field, error)
+                raise at(f".{field.json_name}", problem) from problem.__cause__
 
     def special(self, table: Table, message: Any, depth: int) -> Json:
         """Return an Any, a FieldMask, a Duration or a Timestamp in its own form."""

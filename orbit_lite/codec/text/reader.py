@@ -108,7 +108,7 @@ class Reader:
             name = self._name(closing)
             field = scope.extensions[name].field if name in scope.extensions else scope.fields.get(name)
             if field is not None:
-                values = self._field(field, depth)
+                values = self._secret_field(field, depth) if field.redacted else self._field(field, depth)
                 if values:  # an ignored enum value sets nothing
                     self._note(given, field, name, start)
                 encoded += values
@@ -159,6 +159,10 @@ class Reader:
             while self._tokens.skip(","):
                 yield
             self._tokens.expect("]")
+
+    def _secret_field(self, field: FieldPlan, depth: int) -> bytes:
+        with self._tokens.secret():
+            return self._field(field, depth)
 
     def _field(self, field: FieldPlan, depth: int) -> bytes:
         """Read what follows a field's name, and return it encoded."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from orbit_lite._base.text import decode
 from orbit_lite.errors import ParseError, quote
@@ -38,9 +40,12 @@ class Tokens:
                 self._text = decode(text)
             except ValueError as error:
                 raise ParseError(f"the text {error}") from None
+        self._open_secrets = 0  # how many secret values the cursor is in
+        self._secret_end: int | None = None  # where the last one has ended
         self._move_to(0)
 
     def _move_to(self, position: int) -> None:
+        self._taken = position  # the end of the last token
         position += len(self._match(_BLANKS, position))
         while self._text.startswith("#", position):
             position += len(self._match(_COMMENT, position))
@@ -111,6 +116,22 @@ class Tokens:
             return self.error("write a null character as \\0", position)
         return self.error("the text is not UTF-8 here: save it as UTF-8", position)
 
+    @contextmanager
+    def secret(self) -> Iterator[None]:
+        """Mark what the block reads as a secret value. No error tells anything of it, or of the rest of its line.
+
+        That rest belongs to the secret if a quotation mark or a blank has ended the value too early.
+        """
+        self._open_secrets += 1
+        yield
+        self._open_secrets -= 1
+        self._secret_end = self._taken
+
+    def _is_secret(self, position: int) -> bool:
+        end = self._secret_end
+        is_behind_secret = end is not None and end <= position and "\n" not in self._text[end:position]
+        return self._open_secrets > 0 or is_behind_secret
+
     def unexpected(self, expected: str) -> ParseError:
         found = "a string" if self.is_string else ascii(quote(self.current, 50)) if self.current else "the end"
         return self.error(f"expected {expected}, found {found}")
@@ -120,6 +141,8 @@ class Tokens:
         position = self.start if position is None else position
         line = self._text.count("\n", 0, position) + 1
         column = position - self._text.rfind("\n", 0, position)
+        if self._is_secret(position):
+            problem = "this does not fit, and is not shown because it is in or behind a secret value"
         return ParseError(f"line {line}, column {column}: {problem}")
 
 

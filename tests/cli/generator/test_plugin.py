@@ -58,7 +58,7 @@ def test_protoc_with_the_plugin_writes_what_the_command_writes(tmp_path):
     assert subprocess.run(command, capture_output=True, text=True).stderr == ""
     assert protoc.read_tree(tmp_path) == protoc.generate(["features.proto"], include=[CODEC]).files
     refused = subprocess.run([*command, "--orbit-lite_opt=pydantic"], capture_output=True, text=True)
-    assert "the plugin's only option is unset=none, and it got 'pydantic'" in refused.stderr
+    assert "the plugin takes unset=none and redact=OPTION, and it got 'pydantic'" in refused.stderr
     subprocess.run([*command, "--orbit-lite_opt=unset=none"], check=True)
     assert protoc.read_tree(tmp_path) == protoc.generate(["features.proto"], include=[CODEC], nullable=True).files
 
