@@ -122,3 +122,9 @@ async def test_each_way_starts_with_an_async_def(cell, way):
         pytest.skip("grpclib's server has no guard of its own")
     assert await attempt(cell, verdict="False") == ("PERMISSION_DENIED", [])
     assert await attempt(cell, verdict="True") == ("OK", ["handled for nobody"])
+
+
+async def test_a_name_of_the_metadata_is_read_in_any_case(cell, way):
+    if way == "grpclib":
+        pytest.skip("on grpclib's server, the metadata is grpclib's own")
+    assert await attempt(cell, service="capitals", **{"x-tenant": "acme"}) == ("OK", ["handled for nobody"])

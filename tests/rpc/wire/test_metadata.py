@@ -154,3 +154,16 @@ def test_metadata_of_many_calls_is_checked_once() -> None:
     for _ in range(2):
         with pytest.raises(MetadataError):
             broken.encode()
+
+
+@pytest.mark.parametrize("name", ["x-tenant", "X-Tenant", "X-TENANT"])
+def test_a_name_is_read_in_any_case(name):
+    metadata = Metadata.decode([("x-tenant", "acme"), ("x-id", "7"), ("x-tenant", "globex")])
+    assert name in metadata
+    assert metadata[name] == metadata.get(name) == metadata.getone(name, "") == "acme"
+    assert metadata.getall(name) == metadata.getall(name, None) == ["acme", "globex"]
+    assert f"{name}s" not in metadata
+    assert metadata.get(f"{name}s", "none") == "none"
+    assert None not in metadata
+    with pytest.raises(KeyError, match=f"{name}s"):
+        metadata[f"{name}s"]
