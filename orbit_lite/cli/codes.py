@@ -311,9 +311,11 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1508": Explanation(
         "MetadataError",
-        "Metadata of a call has a name or a value that HTTP/2 cannot carry. Nothing was sent.",
+        "Metadata of a call has a name or a value that HTTP/2 cannot carry, lacks one of its stub's names, or "
+        "contradicts its channel's. Nothing was sent.",
         "",
-        "Use names of lower-case letters, digits, `_`, `-` and `.`. Bytes need a name that ends in `-bin`.",
+        "Use names of lower-case letters, digits, `_`, `-` and `.`. Bytes need a name that ends in `-bin`. Give a "
+        "call's metadata each name that its stub has.",
     ),
     "ORB-1509": Explanation(
         "InvalidQuery",

@@ -8,7 +8,7 @@ from typing import Any, TypeVar, overload
 import betterproto
 
 from orbit_lite._base.kinds import check_kind
-from orbit_lite.codec.stub import _CHANNEL
+from orbit_lite.codec.stub import _CHANNEL, options_of_call
 from orbit_lite.config import Duration
 from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.method import CardinalityLike
@@ -49,10 +49,11 @@ def open_call(
         method: a method of a stub from `orbit-lite generate`.
         timeout: None takes the stub's timeout.
         deadline: None takes the stub's deadline.
-        metadata: None takes the stub's metadata.
+        metadata: None takes the stub's metadata. Any other must have each of the stub's names.
 
     Raises:
         TypeError: the stub comes from another generator, or from a release before 0.11.
+        MetadataError: the metadata lacks one of the stub's names, or cannot be sent.
     """
     stub = getattr(method, "__self__", None)
     if not isinstance(stub, betterproto.ServiceStub):
@@ -60,10 +61,7 @@ def open_call(
     channel: Any = stub.channel
     check_kind("channel", channel, _CHANNEL, "request")
     call: ClientCall[Any, Any] = channel.request(
-        *_signature_of(stub, method.__name__),
-        timeout=stub.timeout if timeout is None else timeout,
-        deadline=stub.deadline if deadline is None else deadline,
-        metadata=stub.metadata if metadata is None else metadata,
+        *_signature_of(stub, method.__name__), **options_of_call(stub, timeout, deadline, metadata)
     )
     return call
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import weakref
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 import betterproto
 
 from orbit_lite.codec import ServiceStub
+from orbit_lite.codec.stub import options_of_call
 from orbit_lite.rpc.client.call import ClientCall, is_wrapped
 from orbit_lite.rpc.client.handover import FromThread
 from orbit_lite.rpc.client.inner_channel import AsyncChannel
@@ -23,6 +25,9 @@ _NO_LOOP = ("no running event loop", "There is no current event loop")
 
 #: The methods by which stubs pass their requests to a call without looking at them.
 _PLAIN_SENDERS = (ServiceStub._send_messages, betterproto.ServiceStub._send_messages)
+#: The private method by which betterproto's stubs choose a call's options. It drops the stub's metadata silently.
+_RESOLVE = "_ServiceStub__resolve_request_kwargs"
+_UNCHECKED_RESOLVE = getattr(betterproto.ServiceStub, _RESOLVE)
 #: The attributes of a stub that `twin_of` sets by the constructor.
 _OF_EACH_CALL = frozenset({"channel", "timeout", "deadline", "metadata", "_whole", "_first_channel"})
 
@@ -77,6 +82,8 @@ def call_plain(
 def twin_of(stub: Any, watched: Watched, metadata: object) -> object:
     """Return a stub for one call, whose channel is `watched`, and which has the other attributes of `stub`."""
     twin = type(stub)(watched, timeout=stub.timeout, deadline=stub.deadline, metadata=metadata)
+    if getattr(type(twin), _RESOLVE, None) is _UNCHECKED_RESOLVE:
+        vars(twin)[_RESOLVE] = functools.partial(options_of_call, weakref.proxy(twin))  # a cycle would keep the call
     attributes = dict(vars(stub))  # another thread may add one
     vars(twin).update({name: value for name, value in attributes.items() if name not in _OF_EACH_CALL})
     return twin
