@@ -18,6 +18,7 @@ from orbit_lite._base.background import Tasks
 from orbit_lite._base.runtime.outcomes import run_from_thread
 from orbit_lite._base.system import PATIENCE
 from orbit_lite._base.system.sockets import take_over
+from orbit_lite._base.system.unix_sockets import SocketFile
 from orbit_lite.errors import OrbitError
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._addresses import bind, is_allowed
@@ -89,7 +90,7 @@ class BaseServer:
         self._pool, self._interceptors, self._most = pool, tuple(interceptors or ()), most
         self._generic: list[Any] = []
         self._registered: dict[str, Any] = {}
-        self._ports: list[tuple[socket.socket, Any]] = []
+        self._ports: list[tuple[socket.socket, SocketFile | None, Any]] = []
         self._running: set[object] = set()
         self._has_started = False
         self._worker, self._stops = Worker(), Tasks()
@@ -123,12 +124,12 @@ class BaseServer:
         return self.add_secure_port(address, ServerCredentials())
 
     def add_secure_port(self, address: str, server_credentials: ServerCredentials) -> int:
-        bound = []
+        bound: list[socket.socket] = []
         try:
             if self._has_started:
                 raise ValueError("the server has started")
             tls = server_credentials.tls() if server_credentials.tls else None
-            bound = bind(text_of(address), reuse_port=self._reuse_port)
+            bound, file = bind(text_of(address), reuse_port=self._reuse_port)
             names = [name if isinstance(name := one.getsockname(), tuple) else (None, 1) for one in bound]
             if not all(is_allowed(name[0], server_credentials.local) for name in names):
                 raise ValueError("local credentials need a loopback address, or a Unix socket with UDS")
@@ -142,7 +143,7 @@ class BaseServer:
             failure = _BindError(problem)
             failure.errno = error.errno
             raise failure from error
-        self._ports += [(one, tls) for one in bound]
+        self._ports += [(one, file, tls) for one in bound]
         return int(names[0][1])
 
     async def _start(self) -> None:
@@ -150,8 +151,8 @@ class BaseServer:
             raise ValueError("a server can be started only once")
         self._has_started = True
         while self._ports:
-            bound, tls = self._ports.pop()
-            await self._engine.adopt(take_over(bound), tls)
+            bound, file, tls = self._ports.pop()
+            await self._engine.adopt(take_over(bound), file, tls)
 
     async def _begin_stop(self, grace: float | None, done: Callable[[], object]) -> None:
         """Begin to stop the server, and return once new calls are refused. `done` is called when it has stopped."""

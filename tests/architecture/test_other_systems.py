@@ -122,8 +122,8 @@ async def test_ctrl_c_drains_a_node_whose_event_loop_has_no_signal_handlers(monk
 
 
 async def test_a_unix_socket_is_refused_where_there_are_none(monkeypatch):
-    for name in ("create_unix_server", "create_unix_connection"):
-        monkeypatch.setattr(asyncio.get_running_loop(), name, not_implemented)
+    monkeypatch.setattr(asyncio.get_running_loop(), "create_unix_connection", not_implemented)
+    monkeypatch.delattr("socket.AF_UNIX", raising=False)
     with pytest.raises(IoError, match="no Unix sockets"):
         await Server([]).start(path="orbit.sock")
     async with Channel(path="orbit.sock") as channel:

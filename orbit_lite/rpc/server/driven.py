@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
 
+from orbit_lite._base.system.unix_sockets import SocketFile
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.call import ServerCall
@@ -110,10 +111,11 @@ class DrivenServer(Server):
         self._routes = _AnyPath({"": Route(served.method, cast(Any, handler), served=served)})
         self._calls.make_call = DrivenServerCall
 
-    async def adopt(self, bound: socket.socket, tls: TlsLike | None) -> None:
+    async def adopt(self, bound: socket.socket, file: SocketFile | None, tls: TlsLike | None) -> None:
         """Listen on a socket that the caller has bound, and take ownership of it.
 
-        If it is a Unix socket, the server removes its file when it stops.
+        Args:
+            file: the file of a Unix socket, which the server removes when it stops.
         """
-        self._listeners.adopt(bound)
+        self._listeners.adopt(bound, file)
         await self.start(sock=bound, ssl=tls)
