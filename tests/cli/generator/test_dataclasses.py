@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.codec import DecodeError, EncodeError, decode, encode
+from orbit_lite.codec.json import to_json
 from orbit_lite.codec.well_known import Any
 from orbit_lite.testing.strategies import protos
 
@@ -37,6 +38,18 @@ message Pay {
 OLD_SCHEMA = """syntax = "proto2";
 message Spec { optional string image = 1; optional int32 replicas = 2 [default = 1]; }
 message Pair { required int32 left = 1; required Spec right = 2; }
+"""
+NAMES_SCHEMA = """syntax = "proto3";
+message Item {
+  int64 unit_price = 1;
+  string imageURL = 2;
+  string from = 3;
+  string note = 4 [json_name = "remark"];
+  repeated Item spare_parts = 5;
+  map<string, Item> by_size = 6;
+  oneof stock { int32 on_hand = 7; }
+}
+message Swapped { string first = 1 [json_name = "second"]; string second = 2 [json_name = "last"]; }
 """
 UNKNOWN_FIELD = b"\xf8\x7f\x01"
 
@@ -159,6 +172,33 @@ def test_fastapi_takes_and_returns_messages_and_describes_them(none):
 
 
 # ---------------------------------------------------------------- both styles
+
+
+@pytest.fixture(scope="module")
+def named(make, nullable):
+    return make(NAMES_SCHEMA, nullable=nullable).module()
+
+
+def test_pydantic_reads_the_json_names_at_any_depth(named, pydantic):
+    part = named.Item(unit_price=2**40, image_url="a.png", from_="Oslo", note="new", on_hand=0)
+    item = named.Item(spare_parts=[part], by_size={"small": part})
+    assert pydantic.TypeAdapter(named.Item).validate_python(to_json(item)) == item
+    order = pydantic.create_model("Order", first=(named.Item, ...), others=(list[named.Item], ...))
+    assert order(first=to_json(part), others=[to_json(item)]) == order(first=part, others=[item])
+
+
+def test_for_pydantic_a_python_name_goes_before_a_json_name(named, pydantic):
+    assert pydantic.TypeAdapter(named.Item).validate_python({"unitPrice": 1, "unit_price": 2}).unit_price == 2
+    assert pydantic.TypeAdapter(named.Swapped).validate_python({"second": "b"}) == named.Swapped(second="b")
+
+
+def test_pydantic_writes_and_describes_only_the_python_names(make, pydantic):
+    item = make(NAMES_SCHEMA, nullable=True).module().Item
+    adapter = pydantic.TypeAdapter(item)
+    names = [field.name for field in dataclasses.fields(item)]
+    assert list(adapter.dump_python(item(), by_alias=True)) == names
+    for mode in "validation", "serialization":
+        assert list(adapter.json_schema(mode=mode)["$defs"]["Item"]["properties"]) == names
 
 
 def test_fields_that_pydantic_omits_read_as_their_defaults(make, nullable, pydantic):
