@@ -88,12 +88,12 @@ def assert_hidden(kind, function, *arguments):
 
 
 @pytest.mark.parametrize(
-    "given",
+    "fields",
     [{"password": WORD}, {"codes": {WORD: 1}}, {"card": {"text": WORD}}, {"token": WORD}, {"mask": WORD}],
-    ids=lambda given: next(iter(given)),
+    ids=lambda fields: next(iter(fields)),
 )
-def test_repr_and_str_hide_a_secret_at_any_depth_and_conversions_keep_it(cls, given):
-    message = from_json(cls, {"user": "ada", **given, "inner": given})
+def test_repr_and_str_hide_a_secret_at_any_depth_and_conversions_keep_it(cls, fields):
+    message = from_json(cls, {"user": "ada", **fields, "inner": fields})
     for shown in repr(message), str(message), repr(list(message.__rich_repr__())):
         assert WORD not in shown
         assert "'ada'" in shown
@@ -138,16 +138,16 @@ WRONG_JSON = [
 ]
 
 
-@pytest.mark.parametrize("given", [*WRONG_JSON, {"card": {WORD: 1}}], ids=str)
-def test_from_json_names_a_secret_field_and_not_its_value(cls, given):
-    [name] = given
-    assert assert_hidden(JsonError, from_json, cls, given).path == f"$.{name}"
-    assert assert_hidden(JsonError, from_json, cls, {"inner": given}).path == f"$.inner.{name}"
+@pytest.mark.parametrize("fields", [*WRONG_JSON, {"card": {WORD: 1}}], ids=str)
+def test_from_json_names_a_secret_field_and_not_its_value(cls, fields):
+    [name] = fields
+    assert assert_hidden(JsonError, from_json, cls, fields).path == f"$.{name}"
+    assert assert_hidden(JsonError, from_json, cls, {"inner": fields}).path == f"$.inner.{name}"
 
 
-@pytest.mark.parametrize("given", WRONG_JSON, ids=str)
-def test_from_dict_does_not_quote_a_secret(vault, given):
-    assert_hidden(ValueError, vault.Login.from_dict, {"inner": given})
+@pytest.mark.parametrize("fields", WRONG_JSON, ids=str)
+def test_from_dict_does_not_quote_a_secret(vault, fields):
+    assert_hidden(ValueError, vault.Login.from_dict, {"inner": fields})
 
 
 @pytest.mark.parametrize(
@@ -174,11 +174,11 @@ def test_from_text_gives_only_the_place_of_an_error_in_a_secret(cls, text):
 
 @pytest.mark.parametrize("write", [encode, to_json, to_text, lambda message: encoder_of(type(message))(message)])
 @pytest.mark.parametrize(
-    "given", [{"pin": NUMBER}, {"pins": [1, NUMBER]}, {"codes": {WORD: NUMBER}}, {"password": "\ud800"}], ids=ascii
+    "fields", [{"pin": NUMBER}, {"pins": [1, NUMBER]}, {"codes": {WORD: NUMBER}}, {"password": "\ud800"}], ids=ascii
 )
-def test_encoding_names_a_secret_field_and_not_its_value(cls, write, given):
-    [name] = given
-    assert assert_hidden(EncodeError, write, cls(**given)).path == f"{cls.__name__}.{name}"
+def test_encoding_names_a_secret_field_and_not_its_value(cls, write, fields):
+    [name] = fields
+    assert assert_hidden(EncodeError, write, cls(**fields)).path == f"{cls.__name__}.{name}"
 
 
 def test_a_secret_that_json_cannot_show_is_not_quoted(vault):
@@ -268,3 +268,12 @@ def test_the_plugin_redacts_as_the_command_does(tmp_path):
     by_command = protoc.generate(["csi.proto"], include=[tmp_path], nullable=True, redact=["csi_secret"]).files[module]
     assert protoc.read_tree(tmp_path / "out")[module] == by_command
     assert by_command.count(b"redacted=True") == 2
+
+
+def test_the_check_of_a_range_for_pydantic_does_not_repeat_a_secret(make):
+    pydantic = pytest.importorskip("pydantic")
+    with pytest.raises(pydantic.ValidationError) as raised:
+        pydantic.TypeAdapter(make(SCHEMA, nullable=True).module("vault").Login).validate_python({"pin": NUMBER})
+    [problem] = raised.value.errors()
+    assert "pin: the value does not fit" in problem["msg"]
+    assert str(NUMBER) not in problem["msg"]
