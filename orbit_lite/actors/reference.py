@@ -24,6 +24,7 @@ from orbit_lite.actors.queries.query import IndexStatus, ListIndexes, Query, Sea
 from orbit_lite.actors.registry import ActorType, actor_type_of
 from orbit_lite.actors.runs.query import FindRuns
 from orbit_lite.actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
+from orbit_lite.actors.step_keys import is_lasting_key
 from orbit_lite.actors.subscriptions import publishing
 from orbit_lite.actors.subscriptions.events import check_cursor
 from orbit_lite.actors.subscriptions.subscription import Subscription
@@ -212,7 +213,8 @@ class ActorAccess:
             timeout: the time limit of each call. None means the default of the node or client.
             idempotency_key: names one change of a durable actor, as a web request's Idempotency-Key does. For at least
                 ten minutes, the same call with this key gets the first result or error, and does not run again. A
-                different call with this key raises IdempotencyKeyReused. Read-only methods ignore the key.
+                different call with this key raises IdempotencyKeyReused. Read-only methods ignore the key. If the key
+                contains the running step's `step_key()`, its result lasts a day.
         """
         if isinstance(actor, str):
             if idempotency_key is not None:
@@ -542,7 +544,10 @@ class ActorContext(ActorAccess):
             if _actor_type(to._actor_type.cls)._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
             once = keyed_id(to._idempotency_key, method, arguments)
-            method, arguments = WORKFLOW, keyed_calls.with_key(once, method, arguments)
+            may_last = self._cell is not None and self._cell.shared.has_version_8()
+            is_lasting = may_last and is_lasting_key(to._idempotency_key)
+            arguments = keyed_calls.with_key(once, method, arguments, is_lasting=is_lasting)
+            method = WORKFLOW
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
         recorder.schedule(call)
         return call.name
@@ -718,7 +723,8 @@ class ActorContext(ActorAccess):
 
         If the node crashes before the result is saved, the function runs again, and repeats its SQL, mails and
         requests. Give such effects `step_key()` as their idempotency key. Only changes of durable actors happen exactly
-        once, in a step that is an actor's method or `self.context.transact`.
+        once, in a step that is an actor's method or `self.context.transact`. Give a plain function's calls of actors
+        keys that contain `step_key()`.
 
         A function that is a workflow starts a child run. A plain `def` function runs on a thread, but an actor's `def`
         method does so only if it has `@blocking`.

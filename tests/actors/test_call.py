@@ -127,10 +127,11 @@ def made_by(caller: ActorCall | None, key: str, method: str = "pay") -> ActorCal
 
 
 def test_a_method_that_runs_again_makes_its_calls_under_the_same_ids_in_any_order() -> None:
+    id = next(call_ids())
     ids = []
     for keys in ("aab", "baa"):
         caller = made_by(None, "shop")
-        caller.id, caller.attempt = "id-1", Attempt.AGAIN
+        caller.id, caller.attempt = id, Attempt.AGAIN
         calls = [made_by(made_by(caller, key), "tax") for key in keys]
         ids.append({call.identify() for call in calls})
         assert {call.attempt for call in calls} == {Attempt.AGAIN}

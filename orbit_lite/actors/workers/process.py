@@ -27,6 +27,7 @@ from orbit_lite.actors.workers import (
     is_importing,
     own_node,
     worker_due,
+    worker_lasting_key,
     worker_step_key,
 )
 from orbit_lite.actors.workers.exceptions import pack_error
@@ -113,14 +114,15 @@ def _load(
 def _call(
     read_key: Callable[[str], str],
     call: bytes,
-    step: tuple[str, int | None],
+    step: tuple[str, str, int | None],
     kind: tuple[bool, bool],
     levels: dict[str, int] | None,
 ) -> _Outcome:
     if levels is not None:
         set_levels(levels)
-    step_key, due = step
+    step_key, lasting_key, due = step
     worker_step_key.set(partial(read_key, step_key))
+    worker_lasting_key.set(lasting_key)
     worker_due.set(due)
     is_accepted, is_patient = kind
     if is_accepted:

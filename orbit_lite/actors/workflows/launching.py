@@ -12,6 +12,7 @@ from orbit_lite.actors.calls.parameters import signature_of
 from orbit_lite.actors.runs.links import Placement
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.scheduled.schedule import arguments_for, check_time
+from orbit_lite.actors.step_keys import is_lasting_key
 from orbit_lite.actors.turns.declared import Misuse
 from orbit_lite.actors.values.methods import Method
 from orbit_lite.actors.workflows.handle import Target
@@ -43,7 +44,12 @@ class Launch:
             return (await target.start(self.run_id, self.arguments))["id"]
         key = target.keyed_id(self.run_id, self.arguments)
         run: RunRow = await own_runs.operations.starter.start(
-            target.method.name, self.run_id, self.arguments, key=key, placement=target.placement
+            target.method.name,
+            self.run_id,
+            self.arguments,
+            key=key,
+            is_lasting=is_lasting_key(target.key),
+            placement=target.placement,
         )
         return run.id
 

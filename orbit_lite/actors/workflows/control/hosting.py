@@ -403,7 +403,7 @@ class Workflows:
         async def run() -> Json:
             check_size(arguments, "the arguments of a run")  # before `start_id` parses them
             key = start_id(call.id, name, None, arguments) if has_key else ""
-            view = await target.start(run_id, arguments, key, waits=delivery is None)
+            view = await target.start(run_id, arguments, key, is_lasting=call.is_lasting, waits=delivery is None)
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
             if view["status"] not in ENDED:
