@@ -16,8 +16,9 @@ import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
+from orbit_lite.codec.field_masks import Merger, tree_of
 from orbit_lite.codec.generated import enum, field
-from orbit_lite.codec.plan import plan_of
+from orbit_lite.codec.plan import names_apart, plan_of
 from orbit_lite.codec.well_known.bases import PlainDict, PlainJson, WellKnown, class_named, full_name_of, well_known
 from orbit_lite.errors import quote
 
@@ -99,6 +100,29 @@ class FieldMask(WellKnown, pb.FieldMask):
     """The paths of some fields, such as `user.display_name`."""
 
     paths: list[str] = field(1, "string", empty=list)
+
+    def check(self, cls: type[betterproto.Message]) -> None:
+        """Raise ConversionError unless each path names a field of `cls`. A handler's caller gets INVALID_ARGUMENT."""
+        tree_of(self.paths, cls)
+
+    def apply(
+        self, source: M, destination: M, *, replace_message_field: bool = False, replace_repeated_field: bool = False
+    ) -> None:
+        """Copy the fields that the paths name from `source` to `destination`, as google.protobuf's `MergeMessage` does.
+
+        Args:
+            replace_message_field: whether a sub-message replaces that of `destination`, and is not merged into it.
+            replace_repeated_field: whether a list or map replaces that of `destination`, and is not added to it.
+
+        Raises:
+            ConversionError: as `check`. After any error, `destination` is unchanged.
+            TypeError: the two messages have different types.
+        """
+        if not isinstance(source, type(destination)) and not isinstance(destination, type(source)):
+            expected, found = names_apart(type(destination), type(source))
+            raise TypeError(f"the source must be {expected}, like the destination, and not {found}")
+        tree = tree_of(self.paths, type(source) if isinstance(destination, type(source)) else type(destination))
+        Merger(replace_message_field, replace_repeated_field).merge(tree, source, destination)
 
 
 @enum("google.protobuf.NullValue")
