@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import timedelta
 from hmac import compare_digest
-from typing import assert_type
+from typing import TypeVar, assert_type
 
 from notes_proto.notes import Count, Note, NotesBase, NotesBlockingStub, NotesStub
 
@@ -20,7 +20,8 @@ from orbit_lite import (
     Status,
     TransportConfig,
 )
-from orbit_lite.codec.well_known import Empty
+from orbit_lite.codec import Message
+from orbit_lite.codec.well_known import Empty, FieldMask
 from orbit_lite.rpc import (
     ClientCall,
     InvalidArgument,
@@ -36,6 +37,21 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.interceptors import InterceptedCall
 
 MINUTE = timedelta(minutes=1)
+M = TypeVar("M", bound=Message)
+
+
+def names_of(message: Message, cls: type[Message]) -> list[str]:
+    return [field.name for field in fields(message) + fields(cls)]
+
+
+def copy_of(message: Message) -> Message:
+    return replace(message)
+
+
+def updated(message: M, update: M, mask: FieldMask) -> M:
+    changed = replace(message)
+    mask.apply(update, changed)
+    return changed
 
 
 class Notes(NotesBase):
