@@ -24,12 +24,17 @@ def describe_finding(call: Call, history: list[Call], options: list[str], check:
 
 def describe_gaps(methods: list[Method], history: list[Call]) -> str:
     """Return a line for each method whose main work is untested, and what to do. Return "" if there is none."""
+    missing: dict[str, list[str]] = {}  # the names of the methods that are not implemented, by their service
     unreached = []
     unvaried = []
     for method in methods:
         name = method.path.removeprefix("/")
         calls = [call for call in history if call.method == method]
         repeats = [call for call in calls if call.is_repeat]
+        if _statuses(calls) == "UNIMPLEMENTED":
+            service, _, method_name = name.partition("/")
+            missing.setdefault(service, []).append(method_name)
+            continue
         if not any(call.is_accepted for call in calls):
             unreached.append(f"{name} never answered OK: {_statuses(calls)}")
         if not is_betterproto(method.request_type):
@@ -42,7 +47,8 @@ def describe_gaps(methods: list[Method], history: list[Call]) -> str:
             unreached.append("If a guard asks for a token, pass it as metadata={…}.")
     if unvaried:
         unvaried.append("If a method accepts a request only once, give it a test of its own, and name it in skip=[…].")
-    return "\n".join(unreached + unvaried)
+    unimplemented = [f"{service} has not implemented {', '.join(names)}" for service, names in missing.items()]
+    return "\n".join(unimplemented + unreached + unvaried)
 
 
 def _refusals_hide_fields(method: Method, repeats: list[Call]) -> bool:

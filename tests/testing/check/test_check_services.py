@@ -148,8 +148,14 @@ async def test_a_refusal_or_a_missing_method_is_only_listed(error):
     async def refuse(call):
         raise error
 
-    with pytest.warns(UserWarning, match=r"(?s)Own/Do never answered OK.*Check never answered OK: UNIMPLEMENTED"):
+    with pytest.warns(UserWarning, match=r"(?s)Health has not implemented .*Own/Do never answered OK"):
         await check_services([service_of(refuse), HealthBase()], examples=2)
+
+
+async def test_the_methods_that_a_service_has_not_implemented_take_one_line_and_get_no_advice():
+    with pytest.warns(UserWarning, match="not implemented") as warned:
+        await check_services([HealthBase()], examples=2)
+    assert str(warned[0].message).splitlines()[1:] == ["grpc.health.v1.Health has not implemented Check, List, Watch"]
 
 
 async def test_endless_and_quiet_streams_are_no_findings():
