@@ -10,6 +10,7 @@ import time
 from math import inf
 
 from orbit_lite._base.runtime.host import ssl
+from orbit_lite._base.system.tls import refuse_password, why_unusable
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd.etcd_config import EtcdConfig, read_password
 from orbit_lite.etcd.methods import AUTHENTICATE
@@ -49,10 +50,11 @@ class CertificateFiles(FixedCredentials):
         try:
             context = client_context(config.cacert)
             if config.cert is not None:
-                context.load_cert_chain(config.cert, config.key, password="")  # never ask on the terminal
+                context.load_cert_chain(config.cert, config.key, password=refuse_password)
         except OSError as error:
             files = ", ".join(filter(None, (config.cacert, config.cert, config.key)))
-            raise ConfigurationError(f"cannot load the certificates for etcd from {files}: {error}") from error
+            problem = f"cannot load the certificates for etcd from {files}: {why_unusable(error)}"
+            raise ConfigurationError(problem) from error
         context.set_alpn_protocols(["h2"])
         return context
 

@@ -11,9 +11,15 @@ from typing import Any
 
 from orbit_lite._base.runtime.host import ssl
 from orbit_lite._base.system import IS_PYODIDE
-from orbit_lite._base.system.tls import load_key, load_roots
+from orbit_lite._base.system.tls import load_key, load_roots, why_unusable
 from orbit_lite.grpcio._threads import call_back
-from orbit_lite.rpc.tls import FixedCredentials, client_context, default_trust, restrict_to_http2
+from orbit_lite.rpc.tls import (
+    FixedCredentials,
+    client_context,
+    default_trust,
+    restrict_to_http2,
+    trust_each_certificate,
+)
 
 _ROOTS_VARIABLE = "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"
 _CIPHERS_VARIABLE = "GRPC_SSL_CIPHER_SUITES"
@@ -33,6 +39,8 @@ def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, i
         if roots is not None:
             load_roots(context, bytes(roots))
             context.verify_mode = ssl.CERT_REQUIRED
+            if not is_server:
+                trust_each_certificate(context)
         restrict_to_http2(context)
         if is_server:
             context.num_tickets = 1  # each takes as long as a signature
@@ -41,7 +49,7 @@ def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, i
         if key or chain or is_server:
             load_key(context, chain or b"", key or b"")
     except OSError as error:
-        raise ValueError(f"certificates must be PEM, with the unencrypted key that belongs to them: {error}") from error
+        raise ValueError(f"the PEM certificates or their key cannot be used: {why_unusable(error)}") from error
     return context
 
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from orbit_lite._base.kinds import wrong_kind
 from orbit_lite._base.runtime.host import ssl
-from orbit_lite._base.system.tls import load_key
+from orbit_lite._base.system.tls import load_key, why_unusable
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.rpc.tls import FixedCredentials, client_context, restrict_to_http2
+from orbit_lite.rpc.tls import FixedCredentials, client_context, restrict_to_http2, trust_each_certificate
 from orbit_lite.security.anchors import context_with_roots, may_end_at_intermediate
 
 if TYPE_CHECKING:
@@ -27,9 +27,10 @@ class PemCredentials(FixedCredentials):
     Args:
         certificate: this side's certificate, followed by its intermediate CAs. A server needs it.
         key: the certificate's key, without a password.
-        roots: the CAs or self-signed certificates that this side trusts. With them, a server refuses each client that
-            has no certificate from them. Without them, a server asks for no certificate, and a client trusts the
-            system's CAs. None is refused, so that a missing secret cannot turn off the check of clients.
+        roots: the CAs or self-signed certificates that this side trusts; a client also takes a server's own
+            certificate. With them, a server refuses each client that has no certificate from them. Without them, a
+            server asks for no certificate, and a client trusts the system's CAs.
+            None is refused, so that a missing secret cannot turn off the check of clients.
     """
 
     is_required = True
@@ -90,8 +91,9 @@ def _contexts(roots: bytes | None) -> tuple[SSLContext, SSLContext]:
             server = context_with_roots(ssl.PROTOCOL_TLS_SERVER, roots)
             client = context_with_roots(ssl.PROTOCOL_TLS_CLIENT, roots)
         except OSError as error:
-            raise ConfigurationError(f"`roots` must be certificates as PEM, with real line breaks: {error}") from None
+            raise ConfigurationError(f"`roots` must be certificates: {why_unusable(error)}") from None
         server.verify_mode = ssl.CERT_REQUIRED
+        trust_each_certificate(client)
         if may_end_at_intermediate(server, "`roots`"):
             server.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -104,7 +106,5 @@ def _contexts(roots: bytes | None) -> tuple[SSLContext, SSLContext]:
 def _present(context: SSLContext, chain: bytes, key: bytes) -> None:
     try:
         load_key(context, chain, key)
-    except OSError as error:  # it seldom tells the reason: after a pipe, `ssl` reports "Illegal seek" for most
-        raise ConfigurationError(
-            "`key` must belong to `certificate` and have no password, and both must be PEM with real line breaks"
-        ) from error
+    except OSError as error:
+        raise ConfigurationError(f"`certificate` and `key` cannot be used: {why_unusable(error)}") from error

@@ -136,10 +136,10 @@ def test_an_unusable_value_is_refused_at_once_and_not_shown(authority, self_sign
         ({"key": key}, "both"),
         ({"certificate": certificate}, "both"),
         ({"certificate": certificate, "key": ""}, "`key` is empty"),
-        ({"certificate": key, "key": certificate}, "must be PEM"),
-        ({"certificate": certificate, "key": with_password(key, after="a long password")}, "no password"),
-        ({"certificate": own(authority.issue())["certificate"], "key": key}, "must belong"),
-        ({**own(authority.issue()), "key": own(authority.issue())["key"]}, "must belong"),
+        ({"certificate": key, "key": certificate}, "no usable PEM"),
+        ({"certificate": certificate, "key": with_password(key, after="a long password")}, "has a password"),
+        ({"certificate": own(authority.issue())["certificate"], "key": key}, "belongs to another certificate"),
+        ({**own(authority.issue()), "key": own(authority.issue())["key"]}, "belongs to another certificate"),
     ]:
         with pytest.raises(ConfigurationError, match=problem) as raised:
             PemCredentials(**arguments)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import sys
@@ -17,6 +18,11 @@ if TYPE_CHECKING:
     import ssl
 
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----.*?-----END \1-----", re.DOTALL)
+_LOCKED_KEY: Final = re.compile(rb"-----BEGIN ENCRYPTED PRIVATE KEY-----|Proc-Type: 4,ENCRYPTED")
+#: OpenSSL's reasons for another certificate's key: of the same kind, and of another kind.
+_OTHER_KEY: Final = re.compile("KEY_VALUES_MISMATCH|NO_CERTIFICATE_ASSIGNED")
+#: OpenSSL's reasons for a text in which it finds no key or certificate.
+_UNREADABLE: Final = re.compile("PEM|no start line|NO_CERTIFICATE_OR_CRL_FOUND")
 
 
 def add_missing_roots(context: ssl.SSLContext) -> None:
@@ -52,6 +58,25 @@ def load_roots(context: ssl.SSLContext, roots: bytes | Path) -> None:
         context.load_verify_locations(roots)
 
 
+def refuse_password() -> str:
+    """Raise OSError. This is OpenSSL's password callback, so that an encrypted key causes no prompt."""
+    raise OSError("the key has a password: decrypt it first")
+
+
+def why_unusable(error: OSError) -> str:
+    """Return why a key or certificate has failed to load, with OpenSSL's reason. It never quotes their content."""
+    import ssl  # noqa: PLC0415  # a restricted host may lack it
+
+    if not isinstance(error, ssl.SSLError):
+        return error.strerror or str(error)
+    reason = "OpenSSL says " + re.sub(r" \(_ssl\.c:\d+\)", "", str(error))
+    if _OTHER_KEY.search(reason):
+        return f"the key belongs to another certificate ({reason})"
+    if _UNREADABLE.search(reason):
+        return f"no usable PEM ({reason}): it must be whole, in UTF-8, with real line breaks and without indentation"
+    return reason
+
+
 def load_key(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
     """Load a certificate chain and its unencrypted key, both PEM, from memory into a TLS context. Raises OSError.
 
@@ -62,9 +87,26 @@ def load_key(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
         chain_path = pipes.enter_context(_piped(chain))
         key_path = pipes.enter_context(_piped(key))
         if chain_path and key_path:
-            context.load_cert_chain(chain_path, key_path, password="")  # never ask at the terminal
+            try:
+                context.load_cert_chain(chain_path, key_path, password=refuse_password)
+            except OSError as error:
+                if error.errno != errno.ESPIPE:
+                    raise
+                _repeat_for_reason(context, chain, key)
             return
     _load_from_files(context, chain, key)
+
+
+def _repeat_for_reason(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
+    """Raise OpenSSL's error for a key that it has refused. After a pipe, `ssl` reports only a failed seek."""
+    import ssl  # noqa: PLC0415  # a restricted host may lack it
+
+    try:
+        _load_from_files(context, chain, key)
+    except ssl.SSLError:
+        raise
+    except OSError as error:
+        raise OSError("OpenSSL refuses the key, and tells its reason only if there is a temporary folder") from error
 
 
 @contextmanager
@@ -93,6 +135,8 @@ def _load_from_files(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
 
     password = os.urandom(32).hex().encode()  # the module `secrets` would load hashlib into every client
     encrypted = encrypt_key(key, password, os.urandom(16))
+    if not encrypted and _LOCKED_KEY.search(key):
+        refuse_password()
     certificates = [block[0] for block in _CERTIFICATE.finditer(chain)]  # the chain's file may have the key, too
     with tempfile.TemporaryDirectory(prefix="orbit-", ignore_cleanup_errors=True) as folder:
         chain_path = Path(folder, "chain")

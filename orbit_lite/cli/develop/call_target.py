@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from orbit_lite._base.system.tls import refuse_password, why_unusable
 from orbit_lite.cli.develop.call_schema import FileSchema, ReflectedSchema, Schema
 from orbit_lite.cli.places import place_of
 from orbit_lite.errors import ConfigurationError
@@ -71,8 +72,9 @@ def tls_of(certificate: Path | None, key: Path | None, roots: Path | None) -> Tl
     context = client_context()
     restrict_to_http2(context)
     try:
-        context.load_cert_chain(certificate, key, password="")  # with a password, an encrypted key causes no prompt
+        context.load_cert_chain(certificate, key, password=refuse_password)
     except OSError as error:
-        advice = "it must be PEM, with its key in the same file or in --key, and without a password"
-        raise ConfigurationError(f"the certificate in {certificate} cannot be used: {advice}") from error
+        place = key or "the same file, as there is no --key"
+        problem = f"the certificate in {certificate} cannot be used with a key in {place}: {why_unusable(error)}"
+        raise ConfigurationError(problem) from error
     return context

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from orbit_lite._base.system import tls
 from orbit_lite._base.system.pem import encrypt_cbc, encrypt_key
 from orbit_lite.rpc.tls import client_context
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -95,6 +96,20 @@ def test_a_bad_key_is_refused_and_leaves_no_file(pair, temporary, key):
     with pytest.raises(ssl.SSLError):
         tls.load_key(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pair[0], key)
     assert list(temporary.iterdir()) == []
+
+
+def test_a_key_with_a_password_is_named_without_pipes_too(pair, temporary):
+    chain, key = pair
+    with pytest.raises(OSError, match="has a password"):
+        tls.load_key(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), chain, encrypt_key(key, b"sesame", bytes(16)))
+
+
+@needs.linux
+def test_a_missing_temporary_folder_is_not_blamed_for_a_refused_key(pair, authority, tmp_path, monkeypatch):
+    other = authority.issue().key.read_bytes()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    with pytest.raises(OSError, match=r"OpenSSL refuses the key|KEY_VALUES_MISMATCH"):
+        tls.load_key(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), pair[0], other)
 
 
 def test_a_chain_may_be_larger_than_a_pipe(pair, authority):

@@ -9,10 +9,12 @@ from dataclasses import replace
 
 import pytest
 
+import orbit_lite.grpcio as grpc
 from orbit_lite import ConfigurationError, ConnectError
+from orbit_lite.cli.develop.call_target import tls_of
 from orbit_lite.rpc import Channel, ConnectionPool, Server
 from orbit_lite.rpc.tls import FixedCredentials, client_context
-from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredentials
 from tests.rpc.server.test_mutual_tls import ask, context, files
 
 pytestmark = pytest.mark.pypy
@@ -188,6 +190,108 @@ async def test_a_root_alone_keeps_its_limits_beside_the_intermediate_of_another(
     with pytest.raises(ConnectError):
         await ask(ours, context(company, issue("outside", "DNS:bank.test", by="issuing")))
     assert "without its root" not in caplog.text
+
+
+async def by_drop_in(port, host, credentials):
+    options = [("grpc.ssl_target_name_override", host)]
+    async with grpc.aio.secure_channel(f"127.0.0.1:{port}", credentials, options) as channel:
+        with pytest.raises(grpc.RpcError) as raised:
+            await channel.unary_unary("/no.Such/Method")(b"")
+    return "" if raised.value.code() is grpc.StatusCode.UNIMPLEMENTED else raised.value.details()
+
+
+#: Each takes the server's port and name, and a file of roots. It returns why the client refuses the server, or "".
+TRUSTING = {
+    "pem": lambda port, host, roots: refusal(port, PemCredentials(roots=roots.read_bytes()), host),
+    "files": lambda port, host, roots: refusal(port, only_roots(roots), host),
+    "call": lambda port, host, roots: refusal(port, tls_of(None, None, roots), host),
+    "drop-in": lambda port, host, roots: by_drop_in(port, host, grpc.ssl_channel_credentials(roots.read_bytes())),
+}
+
+
+@pytest.fixture(scope="module")
+def known(issue, limited):
+    """Return servers' credentials, and a folder in which each file `NAME.crt` has one certificate."""
+    issue("unit", is_ca=True)
+    servers = {
+        "web": issue("web", "DNS:localhost"),
+        "sibling": issue("sibling", "DNS:localhost"),
+        "deep": issue("deep", "DNS:localhost", by="unit"),
+        "within": issue("within", "DNS:localhost", by="issuing"),
+        "beyond": issue("beyond", "DNS:bank.test", by="issuing"),
+    }
+    folder = limited[0].parent
+    for name, own in servers.items():
+        chain = own.certificate.read_text()
+        own.certificate.write_text("".join(chain.partition("-----END CERTIFICATE-----\n")[:2]))
+        (folder / f"{name}.chain").write_text(chain)
+        servers[name] = replace(own, certificate=folder / f"{name}.chain")
+    return servers, folder
+
+
+@pytest.mark.parametrize(
+    ("roots", "server", "host", "reason"),
+    [
+        ("team", "web", "localhost", ""),
+        ("web", "web", "localhost", ""),
+        ("web team", "web", "localhost", ""),
+        ("web team company", "web", "localhost", ""),
+        ("deep unit team", "deep", "localhost", ""),
+        ("team within", "web", "localhost", ""),
+        ("limited web", "web", "localhost", ""),
+        ("web", "web", "bank.test", "not valid for"),
+        ("web", "sibling", "localhost", "unable to get local issuer"),
+        ("others", "web", "localhost", "unable to get local issuer"),
+        # The limits of a root hold, whatever else the file has.
+        ("limited web", "beyond", "bank.test", "subtree"),
+        ("limited issuing", "beyond", "bank.test", "subtree"),
+        ("limited issuing web", "beyond", "bank.test", "subtree"),
+        ("limited issuing web", "within", "localhost", ""),
+        ("limited issuing web team", "web", "localhost", "unable to get issuer"),
+        ("limited issuing web team company", "web", "localhost", ""),
+    ],
+)
+@pytest.mark.parametrize("client", TRUSTING)
+async def test_a_client_trusts_each_certificate_in_its_roots(  # noqa: PLR0917  # a row of the table
+    known, tmp_path, client, roots, server, host, reason
+):
+    servers, folder = known
+    trusted = bundle(tmp_path, *(folder / f"{name}.crt" for name in roots.split()))
+    async with serving(servers[server]) as port:
+        problem = await TRUSTING[client](port, host, trusted)
+    assert reason in problem
+    assert bool(problem) == bool(reason)
+
+
+@pytest.mark.parametrize("client", TRUSTING)
+async def test_a_servers_own_certificate_is_not_trusted_once_it_has_expired(authority, client):
+    expired = authority.issue(days=-1)
+    async with Server([]) as server:
+        shown = PemCredentials(certificate=expired.certificate.read_bytes(), key=expired.key.read_bytes())
+        await server.start("127.0.0.1", 0, ssl=shown)
+        assert "has expired" in await TRUSTING[client](server.port, "localhost", expired.certificate)
+
+
+async def test_the_error_for_a_chain_that_ends_too_early_says_what_to_add(known, tmp_path):
+    servers, folder = known
+    trusted = bundle(tmp_path, *(folder / f"{name}.crt" for name in ("limited", "issuing", "web", "team")))
+    async with serving(servers["web"]) as port:
+        assert "add the root of that CA" in await TRUSTING["pem"](port, "localhost", trusted)
+
+
+async def test_credentials_in_both_roles_trust_a_chain_in_their_roots_only_as_a_client(known):
+    own = known[0]["web"]
+    chain = own.certificate.read_bytes()
+    ours = PemCredentials(certificate=chain, key=own.key.read_bytes(), roots=chain)
+    async with serving(own) as port:
+        assert await refusal(port, ours, "localhost") == ""
+    with pytest.raises(ConnectError, match=r"(?i)unknown.ca"):
+        await ask(ours, ours)
+
+
+def test_the_drop_in_takes_roots_beside_truststore(authority, monkeypatch):
+    monkeypatch.setattr(ssl, "SSLContext", pytest.importorskip("truststore").SSLContext)
+    grpc.secure_channel("127.0.0.1:1", grpc.ssl_channel_credentials(authority.roots.read_bytes())).close()
 
 
 def test_the_chain_of_a_certificate_is_not_trusted_by_itself(issue, tmp_path):
