@@ -143,7 +143,15 @@ class ActorRef:
         """
         if idempotency_key is not None:
             key = _chosen_id(idempotency_key, _KEY)
-            return invoke_once(self._caller, self.reference, method, args, timeout=limit_of(timeout), key=key)
+            return invoke_once(
+                self._caller,
+                self.reference,
+                method,
+                args,
+                timeout=limit_of(timeout),
+                key=key,
+                is_lasting=is_lasting_key(key),
+            )
         return self._caller.invoke(self.reference, method, args, timeout=limit_of(timeout))
 
     def stream(self, method: str, *args: Json, timeout: Duration | None = None) -> AsyncGenerator[Json, None]:
@@ -222,8 +230,10 @@ class ActorAccess:
             if timeout is not None:
                 raise Misuse(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
-        once = "" if idempotency_key is None else _chosen_id(idempotency_key, _KEY)
-        return proxy_to(actor, key, self._way(), limit_of(timeout), once)
+        if idempotency_key is None:
+            return proxy_to(actor, key, self._way(), limit_of(timeout))
+        once = _chosen_id(idempotency_key, _KEY)
+        return proxy_to(actor, key, self._way(), limit_of(timeout), once, is_lasting=is_lasting_key(once))
 
     async def transact(
         self,
@@ -544,8 +554,7 @@ class ActorContext(ActorAccess):
             if _actor_type(to._actor_type.cls)._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
             once = keyed_id(to._idempotency_key, method, arguments)
-            may_last = self._cell is not None and self._cell.shared.has_version_8()
-            is_lasting = may_last and is_lasting_key(to._idempotency_key)
+            is_lasting = to._is_lasting and self._cell is not None and self._cell.shared.has_version_8()
             arguments = keyed_calls.with_key(once, method, arguments, is_lasting=is_lasting)
             method = WORKFLOW
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)

@@ -41,5 +41,5 @@ def lasting_key() -> str:
 
 def is_lasting_key(idempotency_key: str) -> bool:
     """Return whether an idempotency key, which the running code gives to a call, lasts a day."""
-    step_key = lasting_key() if idempotency_key else ""
+    step_key = lasting_key()
     return bool(step_key) and step_key in idempotency_key

@@ -52,7 +52,7 @@ def target_of(function: Any) -> Target:
             function.close()
         raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
     method = getattr(getattr(owner, function.__name__), _METHOD)
-    caller, reference, actor_type, timeout, idempotency_key = address_of(owner)
+    caller, reference, actor_type, timeout, idempotency_key, _ = address_of(owner)
     return Target(caller, reference, method, actor_type.errors, timeout, idempotency_key)
 
 
