@@ -150,6 +150,10 @@ def test_from_dict_does_not_quote_a_secret(vault, fields):
     assert_hidden(ValueError, vault.Login.from_dict, {"inner": fields})
 
 
+def test_from_dict_of_any_class_does_not_quote_a_secret(cls):
+    assert_hidden(ValueError, cls.from_dict, {"inner": {"level": WORD}})
+
+
 @pytest.mark.parametrize(
     "text",
     [
