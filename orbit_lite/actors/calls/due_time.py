@@ -17,7 +17,8 @@ def due_time() -> datetime:
     """Return the time in UTC at which the running scheduled call or job first became due.
 
     It is the same in each retry, and after a crash. So pass it to other actors in place of the present time. A
-    repeating call keeps it until it has succeeded. It also works in a step that is a plain function.
+    repeating call keeps it while that round is retried; otherwise the next time has its own. It also works in a step
+    that is a plain function.
 
     Raises TypeError anywhere else, also in the actors that such code calls.
     """

@@ -1,0 +1,78 @@
+"""A repeating call keeps its `due_time()` while that round is retried. Otherwise the next time has its own."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import ActorContext, actor, due_time, retryable
+from orbit_lite.testing import MemoryNode, virtual_time
+
+pytestmark = pytest.mark.real_loop
+
+HOUR = 3600
+
+
+@dataclass
+class Count:
+    count: int = 0
+
+
+@actor("Account")
+class Account:
+    state: Count
+
+    async def charge(self) -> None:
+        self.state.count += 1
+
+
+@actor("Billing")
+class Billing:
+    state: Count
+    context: ActorContext
+
+    def __init__(self, seen, failing):
+        self.seen = seen
+        self.failing = failing
+
+    async def begin(self, method: str, every: str) -> None:
+        self.context.later(method, every=every)
+
+    async def mail(self) -> None:
+        self.seen.append(due_time())
+        if len(self.seen) in self.failing:
+            raise ConnectionError("the mail server is down")
+
+    async def bill(self) -> None:
+        await self.context.actor(Account, "ann").charge()
+        await self.mail()
+
+    @retryable
+    async def bill_harmlessly(self) -> None:
+        await self.bill()
+
+
+@pytest.mark.parametrize("every", ["1h", "0 * * * *"])
+@pytest.mark.parametrize(
+    ("method", "failing", "hours"),
+    [
+        ("bill", {2}, [0, 1, 2, 3]),
+        ("bill", {1, 2, 3, 4}, [0, 1, 2, 3]),
+        ("mail", {2, 3}, [0, 1, 1, 1, 2, 3]),
+        ("bill_harmlessly", {2, 3}, [0, 1, 1, 1, 2, 3]),
+    ],
+)
+def test_only_a_retry_has_the_time_of_a_failed_round(every, method, failing, hours):
+    seen = []
+    node = MemoryNode(actors=[Account])
+    node.register(Billing, seen=seen, failing=failing)
+
+    @virtual_time
+    async def play(node):
+        await node.actor(Billing, "shop").begin(method, every)
+        while len(seen) < len(hours):
+            await asyncio.sleep(HOUR / 2)
+            await node.restart()
+
+    play(node)
+    assert [(time - seen[0]).total_seconds() / HOUR for time in seen] == hours
