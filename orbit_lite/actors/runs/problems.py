@@ -11,11 +11,15 @@ from typing import Final
 
 from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.actors.runs.states import RunState
+from orbit_lite.actors.turns.argument_digests import OTHER_ARGUMENTS
 
 _UNKNOWN_UPGRADE: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
 _RETRYING_STEP: Final = "the step"
 _ADDED_STEP: Final = " is new, and would run after the steps that follow it"
 
+#: A method step has this in its error if an earlier attempt has made one of its calls with other arguments.
+MIGHT_REPEAT: Final = "with other arguments, so this call might repeat it"
+_REPEATED_CALL: Final = ("IdempotencyKeyReused", OTHER_ARGUMENTS, MIGHT_REPEAT)
 #: Follows the advice to deploy other code. A change of another package than the actor's own wakes no run.
 RESUME_ADVICE: Final = (
     "If a run stays paused, as after a change of only an installed package, use `orbit-lite workflows resume`"
@@ -64,6 +68,15 @@ def is_about_child(problem: str, step_key: str) -> bool:
 def exception_name(step: StepRow) -> str:
     """Return the class name of the exception with which the step's last attempt has failed."""
     return step.problem.partition(":")[0]
+
+
+def has_repeated_call(step: StepRow) -> bool:
+    """Return whether a step has failed after it had repeated a call with other arguments.
+
+    The refusal of that call may be the cause of the step's exception, or a member of its group.
+    """
+    has_refused_call = any(not made.digest for made in step.calls)
+    return has_refused_call or any(phrase in step.problem or phrase in step.error for phrase in _REPEATED_CALL)
 
 
 def has_failed_like(run: RunRow, step: StepRow) -> bool:

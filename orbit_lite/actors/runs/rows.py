@@ -273,7 +273,7 @@ class StepRow(Row):
             *("data", "given_data", "values", "program", "uuids", "target", "hint"),
             *("branch", "task", "anchor", "after", "came", "by_structure"),
             *("is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp"),
-            *("notes", "holds_actors", "launches", "key_use", "runner", "moves_time"),
+            *("notes", "holds_actors", "launches", "key_use", "runner", "moves_time", "waived_calls"),
         }
     )
     PARSERS: ClassVar = {
@@ -336,6 +336,8 @@ class StepRow(Row):
     #: The outcome is added, and advances `context.now()` all the same. It needs `STEPS_VERSION` 7.
     moves_time: bool = False
     calls: list[MadeCall] = field(default_factory=list)
+    #: A forced retry has allowed the step to make so many of its first `calls` again, with other arguments.
+    waived_calls: int = 0
     #: The step has failed after an effect that another attempt would repeat.
     is_applied: bool = False
     #: Grows by more than `attempts` when the run is retried, so that the ids of the attempts' calls differ.

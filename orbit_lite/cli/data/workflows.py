@@ -347,7 +347,7 @@ def _chooses_runs(verb: Callable[..., int]) -> Callable[..., int]:
 
 
 @workflows.command(cls=WithDashes, short_help="Let failed runs go on.")
-@click.option("--force", is_flag=True, help="Retry even if the run has made cleanup steps since it failed.")
+@click.option("--force", is_flag=True, help="Retry even if the run has cleaned up, or may repeat an effect.")
 @_chooses_runs
 def retry(**options: Any) -> int:
     """Retry the failed run ID of the actor TYPE:KEY, or all failed runs of a --type or --workflow.

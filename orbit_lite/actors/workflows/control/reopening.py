@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from orbit_lite.actors.runs.links import ChildRun
-from orbit_lite.actors.runs.problems import has_failed_like
+from orbit_lite.actors.runs.problems import has_failed_like, has_repeated_call
 from orbit_lite.actors.runs.reading import saved_run, saved_steps
 from orbit_lite.actors.runs.rows import Retry, RunRow, StepRow
 from orbit_lite.actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind, StepState
@@ -155,6 +155,11 @@ def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple
         elif row.number in reopened:
             if row.is_applied:
                 doubt = f"would repeat an effect of the step {quote(row.name)!r}"
+            elif has_repeated_call(row):
+                doubt = (
+                    f"may repeat the effects of the step {quote(row.name)!r}, which has repeated a call with other "
+                    "arguments: check what has taken effect"
+                )
             changes.append((row, reopen(row, now, retry)))
     if cleanup_names:
         names = quote(", ".join(cleanup_names), 300)
@@ -184,6 +189,8 @@ def reopen(row: StepRow, now: int, retry: Retry) -> StepRow:
     reopened = replace(row, status=status, error="", problem="", is_applied=False, attempts=0)
     if row.is_work:
         reopened.due = 0
+        is_waived = retry is Retry.FORCED and has_repeated_call(row)
+        reopened.waived_calls = len(row.calls) if is_waived else min(row.waived_calls, len(row.calls))
         reopened.spent = row.spent + row.attempts + 1
         reopened.retry = retry if row.kind is StepKind.CHILD else None
         return reopened

@@ -17,7 +17,6 @@ import inspect
 import math
 from abc import abstractmethod
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
@@ -110,9 +109,11 @@ class _ClusterAttempt(StepAttempt):
             engine.cluster_steps += 1
             try:
                 while await self._admit():  # if the node drains by then, another node runs the step
-                    with suppress(_NoSlot):
+                    try:  # `suppress` would raise a copy of the step's exception group, which `_is_own` does not know
                         await self._run_admitted()
-                        return
+                    except _NoSlot:
+                        continue
+                    return
             finally:
                 engine.cluster_steps -= 1
                 self._slots.leave()
@@ -248,7 +249,8 @@ class MethodAttempt(_InTurn):
                 self._start_limit()
             self._write_interrupted(earlier_calls)
             self._identify(call)
-            self._made = MadeCalls(host.cell.shared.find_type, host.records, earlier_calls)
+            waived = 0 if self.request.row is None else self.request.row.waived_calls
+            self._made = MadeCalls(host.cell.shared.find_type, host.records, earlier_calls, waived)
             call.intercept = self._made.make
             cast(Turn, current_turn.get()).is_repeatable = only_transacts(self._step.function)
             async with AsyncStep():

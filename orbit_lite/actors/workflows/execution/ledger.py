@@ -152,6 +152,7 @@ class Ledger:
         row.at = request.began if event is _START else self.host.now()
         if earlier is not None:
             row.spent = earlier.spent
+            row.waived_calls = earlier.waived_calls
             if (request.has_read_key or earlier.key_use) and event is not _COMPLETE:
                 row.key_use = KeyUse.READ
         request.identify(row)
