@@ -14,6 +14,8 @@ from orbit_lite import (
     OrbitClient,
     OrbitNode,
     actor,
+    due_time,
+    retryable,
     workflow,
 )
 
@@ -185,6 +187,113 @@ async def test_only_a_true_repeat_of_a_launch_starts_nothing(make_node):
         may_end.set()
         await until(has_followed)
     assert begun == [500, 200]
+
+
+@pytest.mark.slow
+async def test_the_round_after_a_failed_one_has_its_own_due_time(make_node):
+    seen, has_two = [], asyncio.Event()
+
+    @actor("Billing")
+    class Billing:
+        state: Balance
+        context: ActorContext
+
+        async def begin(self) -> None:
+            self.context.later("bill", every="1s", after=0)
+
+        async def bill(self) -> None:
+            await self.context.actor(Account, "ann").credit(500)
+            seen.append(due_time())
+            if len(seen) == 2:
+                has_two.set()
+            raise ConnectionError("the mail server is down")
+
+    async with make_node(0, Account, Billing) as node:
+        await node.actor(Billing, "shop").begin()
+        await has_two.wait()
+    assert seen[0] < seen[1]
+
+
+@pytest.mark.slow
+async def test_a_failed_run_keeps_its_signals_for_a_retry_after_a_restart(make_node):
+    is_down = [True]
+
+    @dataclass
+    class Mail:
+        number: int
+
+    async def confirm() -> "Mail":  # a class of the enclosing function
+        if is_down:
+            raise ConnectionError("the mail server is down")
+        return Mail(1)
+
+    @actor("Order")
+    class Order:
+        context: ActorContext
+
+        @workflow
+        async def fulfil(self) -> list[int]:
+            mail = await self.context.step("confirm", confirm)
+            return [mail.number, *[await self.context.wait("paid", timeout=0.01) for _ in range(2)]]
+
+        async def pay(self, cents: int, run: str | None) -> None:
+            self.context.signal("paid", cents, run=run)
+
+    async with make_node(0, Order) as node:
+        order = node.actor(Order, "77")
+        with pytest.raises(InvocationFailed, match="ConnectionError"):
+            await (await node.launch(order.fulfil, id="7")).result()
+        await order.pay(200, "7")
+    is_down.clear()
+    async with make_node(0, Order) as node:
+        order = node.actor(Order, "77")
+        await order.pay(300, None)
+        await order.pay(400, None)
+        run = node.get_run(order.fulfil, "7")
+        await run.retry()
+        assert await run.result() == [1, 200, 300]
+        assert (await run.status()).problem == "unread signals: 1 'paid'"
+
+
+@pytest.mark.slow
+async def test_a_job_that_repeats_a_call_with_other_arguments_needs_force_or_retryable(make_node):
+    jobs, attempts = Jobs("shop"), Counter()
+
+    async def pay(name):
+        attempts[name] += 1
+        await node.actor(Account, name).credit(attempts[name])
+        if attempts[name] == 1:
+            await has_paid.wait()
+            await asyncio.Event().wait()
+
+    @jobs.job(retries=3)
+    async def plain() -> None:
+        await pay("plain")
+
+    @jobs.job
+    @retryable
+    async def marked() -> None:
+        await pay("marked")
+
+    has_paid = asyncio.Barrier(3)
+    async with make_node(0, Account, jobs) as node:
+        await plain.using(id="7").launch()
+        await marked.using(id="7").launch()
+        await has_paid.wait()
+        await node.drain(0.1)
+    node = make_node(0, Account, jobs)
+    async with node:
+        await marked.get_run("7").result()
+        assert await node.actor(Account, "marked").credit(0) == 1 + 2
+        run = plain.get_run("7")
+        with pytest.raises(InvocationFailed, match="other arguments"):
+            await run.result()
+        with pytest.raises(InvocationFailed, match="force=True"):
+            await run.retry()
+        assert await node.actor(Account, "plain").credit(0) == 1
+        await run.retry(force=True)
+        await run.result()
+        assert await node.actor(Account, "plain").credit(0) == 1 + 3
 
 
 def report_class(effects, *, empties_first):

@@ -10,6 +10,7 @@ import pytest
 from orbit_lite.actors.calls import probation
 from orbit_lite.actors.calls.scheduled_work import ScheduledWork
 from orbit_lite.actors.patience import Patience, _try
+from orbit_lite.actors.runs.spaces import RunRows
 from orbit_lite.actors.turns.repeats import Repeats
 from orbit_lite.actors.workflows.activation.inbox import Inbox
 from orbit_lite.actors.workflows.control.starting import Starter
@@ -38,7 +39,7 @@ def test_seeds_have_every_effect():
 def test_a_run_that_must_not_kill_and_draws_no_kind_of_fault_gets_another_fault():
     report = run_workflows(1349)
     assert not report.problem
-    assert {action.kind for action in report.actions} == {"launch", "outage in a step", "pause"}
+    assert {action.kind for action in report.actions} == {"launch", "checkout", "outage in a step", "pause"}
 
 
 @pytest.mark.slow
@@ -76,6 +77,7 @@ def test_a_key_that_changes_is_noticed(monkeypatch):
         ("retries", ScheduledWork, "run", lambda self, cell, call, serve, **_: serve()),
         ("reruns", Repeats, "checked", lambda self, call, saved: saved),
         ("patience", Patience, "outlast", lambda self, request, tries: _try(request, tries)),
+        ("kept signals", RunRows, "may_have_failed", False),
         ("repeats", Starter, "_has_other_arguments", lambda *_: False),
         ("repeats", Inbox, "send_or_fail", Inbox.send),
     ],

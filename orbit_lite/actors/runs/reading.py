@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from typing import cast
 
 from orbit_lite.actors.runs.failures import Failure, run_failure_key, step_failures_prefix
-from orbit_lite.actors.runs.layout import FAILURES, KEYS, RUNS, STEPS, TRACES
-from orbit_lite.actors.runs.rows import RunRow, StepRow
-from orbit_lite.actors.runs.spaces import key_row, steps_range, trace_in
-from orbit_lite.actors.runs.states import RunState, StepKind
+from orbit_lite.actors.runs.layout import FAILURES, KEYS, RUNS, SIGNALS, STEPS, TRACES
+from orbit_lite.actors.runs.rows import INTERNAL, RunRow, RunView, Signal, StepRow
+from orbit_lite.actors.runs.spaces import key_row, signals_range, steps_range, trace_in
+from orbit_lite.actors.runs.states import ENDED, RunState, StepKind
 from orbit_lite.actors.store.keys import after
 from orbit_lite.errors import ClusterError, CommitRefused, quote
 from orbit_lite.model import AddressableReference
@@ -20,6 +21,8 @@ from orbit_lite.model.rows import ActorPage, GetActors, GetRows, RowPage, ScanRo
 
 #: Attempts to read the rows of an actor that is activated again and again.
 _ATTEMPTS = 10
+#: The most unread signals that a run's status counts.
+_MAX_UNREAD = 20
 
 
 async def latest_rows(
@@ -68,6 +71,25 @@ async def saved_steps(records: Records, actor: AddressableReference, run: RunRow
         for _, data in rows:
             yield StepRow.read(cast(bytes, data))
         start = rows[-1][0] + b"\0"
+
+
+async def status_of(records: Records, actor: AddressableReference, run: RunRow, epoch: int = 0) -> RunView:
+    """Return a run's view. If the run has ended, its `problem` names the signals that it has not read.
+
+    Raises OrbitError. `epoch` is as for `latest_rows`.
+    """
+    view = run.view()
+    if run.status not in ENDED:
+        return view
+    start, end = signals_range(run)
+    question = partial(ScanRows, space=SIGNALS, start=start, end=end, limit=_MAX_UNREAD)
+    page = await latest_rows(records, actor, question, epoch)
+    counts = Counter(Signal.read(cast(bytes, data)).name for _, data in page.rows)
+    unread = [f"{count} {quote(name)!r}" for name, count in sorted(counts.items()) if not name.startswith(INTERNAL)]
+    if unread:
+        more = ", and more" if page.has_more else ""
+        view["problem"] = f"{view['problem']}; unread signals: {', '.join(unread)}{more}".removeprefix("; ")
+    return view
 
 
 async def saved_trace(records: Records, actor: AddressableReference, run: RunRow) -> str:

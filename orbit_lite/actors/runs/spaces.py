@@ -2,7 +2,7 @@
 
     space       key                         value                       header
     RUNS        the run's id                a `RunRow`                  how many runs are open
-    OPEN        the run's id                its uid and `since`
+    OPEN        the run's id                its uid and `since`         see `RunRows.last_failure`
     STEPS       uid, number                 a `StepRow`
     FAILURES    see `failures`              a `Failure`
     TRACES      the run's id                its uid and `trace`
@@ -12,7 +12,7 @@
     SCHEDULES   a workflow's name           see `workflows.control.schedules`
 
 A method sends a signal without `await`, so it cannot read which runs are open. It appends the signal to the inbox, and
-a later turn gives a copy to each run that began before it.
+a later turn gives a copy to each run that began before it. A failed run gets a copy of a signal that names it.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ from orbit_lite.actors.runs.layout import (
     open_in,
 )
 from orbit_lite.actors.runs.links import CLAIM
-from orbit_lite.actors.runs.rows import CANCEL, CHILD, RunRow, Signal, StepRow
-from orbit_lite.actors.runs.states import ENDED, StepKind
+from orbit_lite.actors.runs.rows import CANCEL, CHILD, INTERNAL, RunRow, Signal, StepRow
+from orbit_lite.actors.runs.states import ENDED, RunState, StepKind
 from orbit_lite.actors.store.keys import after
 from orbit_lite.actors.turns.activation import Activation
 from orbit_lite.actors.turns.buffer import WriteBuffer
@@ -55,6 +55,9 @@ from orbit_lite.model.rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceC
 
 #: The header of a space that needs none: a space without a header has no rows.
 _IN_USE: Final = b"1"
+#: The header of RUNS if no run is open, and the header of OPEN tells how the last one has ended. Release 0.16.0 reads
+#: it as 0. It writes no space, and so shows that the header of OPEN may be out of date.
+_NONE_OPEN: Final = b"0 "
 #: A floor is the lowest visible key of a space. This floor hides no row. But the store counts the rows of a space
 #: without a floor, which costs a read for each new row.
 _FLOOR: Final = b"\0"
@@ -74,6 +77,12 @@ class ReceivedSignal(NamedTuple):
 def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
     """Return the range of row keys, as (start, end), under which a run's steps are stored."""
     return _step_key(run.uid, run.first), after(bytes.fromhex(run.uid))
+
+
+def signals_range(run: RunRow) -> tuple[bytes, bytes | None]:
+    """Return the range of row keys, as (start, end), of a run's unread signals, without those from its children."""
+    uid = bytes.fromhex(run.uid)
+    return uid + b"\1", after(uid)
 
 
 def key_row(keyed_id: str) -> bytes:
@@ -267,9 +276,32 @@ class RunRows(Spaces):
         still_open = _count_open(self._buffer)
         if has_ended:
             still_open -= 1
-        self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % still_open)
+        key = run.id.encode()
+        has_failed = run.status is RunState.FAILED
+        if has_ended and not still_open and (has_failed or self.may_have_failed):
+            self.write(RUNS, {key: run.to_bytes()}, _NONE_OPEN)
+            self.write(OPEN, {key: None}, _IN_USE + key if has_failed else _IN_USE)
+            return
+        self.write(RUNS, {key: run.to_bytes()}, b"%d" % still_open)
         if has_ended:
-            self.write(OPEN, {run.id.encode(): None})
+            self.write(OPEN, {key: None})
+
+    @property
+    def may_have_failed(self) -> bool:
+        """Whether a run or a step of the actor has ever failed."""
+        return bool(self._buffer.header(FAILURES))
+
+    @property
+    def last_failure(self) -> str | None:
+        """The id of the run that has ended last, if it has failed and no run is open; otherwise "".
+
+        It is None if only the runs' rows can tell, because release 0.16.0 has ended that run.
+        """
+        if not self.may_have_failed or _count_open(self._buffer):
+            return ""
+        if self._buffer.header(RUNS) != _NONE_OPEN:
+            return None
+        return (self._buffer.header(OPEN) or b"").removeprefix(_IN_USE).decode()
 
     async def rename(self, run: RunRow, new_id: str) -> None:
         """Give an ended run another id. Its steps, signals and failures are keyed by its uid, so they stay in place."""
@@ -401,6 +433,11 @@ class RunRows(Spaces):
         """The range of the inbox positions whose signals have not been copied to all their runs yet."""
         return positions_in(self._buffer.header(INBOX))
 
+    @property
+    def may_have_signals(self) -> bool:
+        """Whether a run of the actor has ever got a signal."""
+        return bool(self._buffer.header(SIGNALS))
+
     def send(self, signal: Signal) -> None:
         """Append a signal to the actor's inbox, from which `distribute` later copies it to the receiving runs."""
         with self._buffer.lock:
@@ -414,7 +451,7 @@ class RunRows(Spaces):
         Stop after about `max_rows` rows have been written.
 
         Yields:
-            The run's id and the signal's name, for each copy.
+            The run's id and the signal's name, for each copy that a run can read now.
         """
         rows_left = max_rows
         while rows_left > 0:
@@ -432,17 +469,37 @@ class RunRows(Spaces):
                 end = None
             page_size = max(2, rows_left // weight)
             runs = [row async for row in self.reader(OPEN).scan(start, end, limit=page_size)]
+            has_receiver = False
             for run_id, value in runs:
                 uid, since = value.decode().split()
                 if int(since) <= inbox.start:
-                    self.write(SIGNALS, {_signals_prefix(uid, signal.name) + key: signal.to_bytes()})
+                    has_receiver = True
+                    self._copy(signal, key, uid)
                     yield run_id.decode(), signal.name
+            failed = None if has_receiver else await self._failed_receiver(signal)
+            if failed is not None:
+                self._copy(signal, key, failed.uid)
+                if failed.status not in ENDED:
+                    yield failed.id, signal.name
             rows_left -= weight * max(1, len(runs))
             if len(runs) == page_size:
                 signal.reached = runs[-1][0].decode()
                 self.write(INBOX, {key: signal.to_bytes()})
             else:
                 self.write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
+
+    def _copy(self, signal: Signal, position: bytes, uid: str) -> None:
+        self.write(SIGNALS, {_signals_prefix(uid, signal.name) + position: signal.to_bytes()})
+
+    async def _failed_receiver(self, signal: Signal) -> RunRow | None:
+        """Return the run that a user's signal names, if it has failed, or was retried after the signal was sent."""
+        if not signal.run or signal.name.startswith(INTERNAL) or not self.may_have_failed:
+            return None
+        run = await self.run(signal.run)
+        if run is None:
+            return None
+        is_retried = bool(run.retried) and run.status not in ENDED
+        return run if is_retried or run.status is RunState.FAILED else None
 
     async def cancel(self, run: RunRow, came: int) -> None:
         """Save the signal that cancels a run.

@@ -33,6 +33,7 @@ from orbit_lite.actors.model.json_values import render_json
 from orbit_lite.actors.queues.declaring import queue_of
 from orbit_lite.actors.queues.messages import TicketEvent, Wait
 from orbit_lite.actors.runs.links import Ticket
+from orbit_lite.actors.runs.reading import status_of
 from orbit_lite.actors.runs.rows import RunView
 from orbit_lite.actors.runs.spaces import RunRows
 from orbit_lite.actors.runs.states import ENDED
@@ -145,9 +146,13 @@ class ColdCalls:
         record = await self._records.peek(actor)
         if record is None or not record.version:
             return None
-        saved = await self._writer(actor_type, actor, record, b"").rows.run(request.run_id)
-        run = expect_run(actor, saved, request, method)
-        return run.view() if run.status in ENDED and await self._is_confirmed(actor, record) else None
+        rows = self._writer(actor_type, actor, record, b"").rows
+        run = expect_run(actor, await rows.run(request.run_id), request, method)
+        if run.status not in ENDED or not await self._is_confirmed(actor, record):
+            return None
+        if operation == "status" and rows.may_have_signals:
+            return await status_of(self._records, actor, run, record.epoch)
+        return run.view()
 
     async def _is_confirmed(self, actor: AddressableReference, record: Life) -> bool:
         """Ask the store whether `record` is durable and is still the actor's latest version, and return the answer.

@@ -14,7 +14,7 @@ from orbit_lite.actors.collections.discovery import NoState
 from orbit_lite.actors.model.json_values import json_copy
 from orbit_lite.actors.runs.failure_flags import failure_flag_of
 from orbit_lite.actors.runs.problems import is_retrying_step
-from orbit_lite.actors.runs.reading import saved_run
+from orbit_lite.actors.runs.reading import saved_run, status_of
 from orbit_lite.actors.runs.rows import CANCEL, RunRow, RunView
 from orbit_lite.actors.runs.spaces import open_runs
 from orbit_lite.actors.runs.states import CLUSTER_IS_PAUSED, ENDED, RunState
@@ -169,6 +169,10 @@ class Operations:
     async def _status(self, run: RunRow) -> RunView:
         """Return a run's state for a caller, with an up-to-date message (`problem`) on what the run waits for."""
         services = self._services
+        host = self._host
+        if run.status in ENDED and host.rows.may_have_signals:
+            await host.saved()
+            return await status_of(host.records, host.reference, run, host.turns.activation.epoch)
         if run.status not in (*ENDED, RunState.PAUSED) and await self._host.engine.batcher.is_cluster_paused():
             return {**run.view(), "problem": CLUSTER_IS_PAUSED}
         if run.status is RunState.QUEUED:

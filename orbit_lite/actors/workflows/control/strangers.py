@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from orbit_lite.actors.calls.cell import Cell
 from orbit_lite.actors.calls.outages import Database
-from orbit_lite.actors.runs.reading import saved_run, saved_steps
+from orbit_lite.actors.runs.reading import saved_run, saved_steps, status_of
 from orbit_lite.actors.runs.rows import RunView
 from orbit_lite.actors.runs.states import ENDED, StepState
 from orbit_lite.actors.workflows.actions import Action, RunRequest
@@ -71,6 +71,8 @@ async def saved_view(cell: Cell, method: str, request: RunRequest, may_wait: Cal
     records = cast(Records, cell.shared.records)
     while True:
         run = expect_run(cell.reference, await saved_run(records, cell.reference, request.run_id), request, method)
-        if request.action is Action.STATUS or run.status in ENDED or not may_wait():
+        if request.action is Action.STATUS:
+            return await status_of(records, cell.reference, run)
+        if run.status in ENDED or not may_wait():
             return run.view()
         await asyncio.sleep(_POLL_INTERVAL)

@@ -20,6 +20,7 @@ from orbit_lite.actors.definition import ActorDefinition
 from orbit_lite.actors.queues.messages import TicketEvent
 from orbit_lite.actors.runs.failure_flags import run_call_name
 from orbit_lite.actors.runs.layout import RUNS, open_in
+from orbit_lite.actors.runs.reading import status_of
 from orbit_lite.actors.runs.rows import RunRow, RunView
 from orbit_lite.actors.runs.spaces import RunRows
 from orbit_lite.actors.runs.states import ENDED, UNDER_WAY
@@ -143,6 +144,8 @@ class _Edit(RunWriter):
     async def _steer(self, run: RunRow, action: Action) -> RunView | None:
         if action is Action.TERMINATE and await terminate(self, run):
             self._terminated = run
+        if run.status in ENDED and action is Action.STATUS:
+            return await status_of(self.records, self.reference, run)
         if run.status in ENDED:
             return None if action in (Action.RETRY, Action.FORCE_RETRY) else run.view()
         if action is Action.STATUS:

@@ -18,8 +18,8 @@ from orbit_lite.actors.runs.states import ENDED, RunEvent, RunState, StepKind
 from orbit_lite.actors.values.arguments import parse_arguments
 from orbit_lite.actors.workflows.actions import Action
 from orbit_lite.actors.workflows.activation.children import stop_children
-from orbit_lite.actors.workflows.activation.halting import Halting, mark_cancelled, write_halt
-from orbit_lite.actors.workflows.activation.host import RunHost
+from orbit_lite.actors.workflows.activation.halting import mark_cancelled, write_halt
+from orbit_lite.actors.workflows.activation.services import Services
 from orbit_lite.actors.workflows.execution.ledger import Ledger
 from orbit_lite.actors.workflows.replay.defaults import defaults_of
 from orbit_lite.actors.workflows.replay.mismatches import Mismatch, MismatchKind
@@ -44,9 +44,10 @@ class Ending:
         leave: removes the execution from its actor's list. It is called in the turn that pauses or ends the run.
     """
 
-    def __init__(self, host: RunHost, halting: Halting, run: RunRow, leave: Callable[[], None]) -> None:
-        self._host = host
-        self._halting = halting
+    def __init__(self, services: Services, run: RunRow, leave: Callable[[], None]) -> None:
+        self._host = services.host
+        self._halting = services.halting
+        self._inbox = services.inbox
         self._run = run
         self._leave = leave
         self._was_paused = run.status is RunState.PAUSED
@@ -164,11 +165,29 @@ class Ending:
     async def finish(self, ledger: Ledger) -> None:
         """Save the run's outcome, unless its last step's commit has done so, and tell the run's callers and queue."""
         if self._run.status not in ENDED:
-            await self._host.save(partial(self.write_end, ledger), is_durable=True)
+            await self._host.save(partial(self.end_unless_signalled, ledger), is_durable=True)
+        while self._run.status not in ENDED:
+            await self._host.turn(partial(self._end_after_signals, ledger), is_durable=True)
         self._halting.announce(self._run, is_durable=True)
 
-    def write_end(self, ledger: Ledger) -> None:
-        """Write the run's outcome and its last step rows. Call it in a turn."""
+    def end_unless_signalled(self, ledger: Ledger) -> None:
+        """End the run, unless the actor's inbox has signals, of which only open runs get copies. Call it in a turn."""
+        if not self._host.rows.inbox:
+            self._write_end(ledger)
+
+    async def _end_after_signals(self, ledger: Ledger, _: ActorCall) -> None:
+        """Deliver a batch of the actor's inbox, and end the run. A run that fails waits for all batches.
+
+        The retry of a failed run needs each signal. Other runs only show them, which is not worth a delay.
+        """
+        await self._inbox.distribute()
+        main = ledger.replay.main
+        has_raised = ledger.replay.misuse is not None or (not main.cancelled() and main.exception() is not None)
+        if not (has_raised and self._host.rows.inbox):
+            self._write_end(ledger)
+
+    def _write_end(self, ledger: Ledger) -> None:
+        """Write the run's outcome and its last step rows."""
         run = self._run
         error = self._mark_outcome(ledger.replay)
         ledger.write_rows()

@@ -199,7 +199,7 @@ class Execution:
                         break
             run = self.run
             if run is not None:
-                ending = Ending(host, self._services.halting, run, self._leave)
+                ending = Ending(self._services, run, self._leave)
                 child_watch = ChildWatch(self._services, self.notifications, run.problem if run.children else "")
                 while await self._play(run, rows, ending, child_watch):
                     rows = []

@@ -249,7 +249,7 @@ class Progress:
             if all(unsaved.kind is not StepKind.CHILD for unsaved in ledger.unsaved):
                 ledger.write_rows()
         elif not (replay.mismatch or replay.pending or replay.fresh or replay.dropped or replay.next_arguments):
-            self._ending.write_end(ledger)
+            self._ending.end_unless_signalled(ledger)
         ledger.reserve(request)  # until the commit is decided, no other outcome may reach the code
 
     def _restart_if_lost(self, commit: asyncio.Future[None]) -> None:

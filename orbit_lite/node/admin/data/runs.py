@@ -22,7 +22,14 @@ from orbit_lite.actors.queues.messages import QueueOperation
 from orbit_lite.actors.runs.failures import Failure
 from orbit_lite.actors.runs.layout import STEPS
 from orbit_lite.actors.runs.query import FindRuns
-from orbit_lite.actors.runs.reading import latest_rows, saved_failures, saved_run, saved_trace, saved_traceback
+from orbit_lite.actors.runs.reading import (
+    latest_rows,
+    saved_failures,
+    saved_run,
+    saved_trace,
+    saved_traceback,
+    status_of,
+)
 from orbit_lite.actors.runs.rows import RunRow, StepRow, child_id
 from orbit_lite.actors.runs.spaces import steps_range
 from orbit_lite.actors.runs.states import CLUSTER_IS_PAUSED, ENDED, RunState, StepKind, StepState
@@ -199,6 +206,9 @@ class Runs(lite.RunsBase):
         if standstill:  # its actor is not asked, since activating it may be what crashes nodes
             shown = _run(actor, run)
             shown.problem = f"{standstill}; {shown.problem}".removesuffix("; ")
+        elif run.status in ENDED:
+            shown = _run(actor, run)
+            shown.problem = redact((await status_of(self._records, actor, run))["problem"])
         else:
             shown = await self._as_of_now(actor, run)
         return lite.GetRunResponse(shown, *values, steps[::-1], earlier, traceback, run.trace_id)

@@ -28,13 +28,14 @@ WORKFLOW_RULES = {
     "runners": "an outside step that has not failed begins again only if its process has died, or was silent for long",
     "exactly once": "the changes of actors by a method, call or transaction are saved once, together with its step",
     "signals": "a run takes its signals once and in order, and no wait times out while one is there",
+    "kept signals": "a failed run keeps the signals that come for it, and its retry gets them once and in order",
     "races": "a race has one winner",
     "cancellation": "a run is cancelled only on request, and then runs its `finally` block",
     "retries": "a scheduled call that fails is retried, unless it may have changed another actor",
     "reruns": "after a crash, a repeated call gets its first result, or raises if it has other arguments",
     "patience": "an outside step does not begin again because a drain has cut off its call of an actor",
     "repeats": "a launch with a used id and other arguments raises, and so does a signal for an unknown run",
-    "endings": "no run fails or pauses, and its caller gets its saved result",
+    "endings": "no run pauses or fails unless it is meant to, and its caller gets its saved result",
 }
 SIGNAL = "go"
 #: How many actors a step changes, by the last word of its name.

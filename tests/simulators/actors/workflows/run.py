@@ -7,6 +7,7 @@ import json
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
@@ -22,6 +23,7 @@ from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from tests.simulators.actors.cluster import FAULTS, TROUBLE, ClusterSimulation
 from tests.simulators.actors.programs.client import Clients, virtual_clock
 from tests.simulators.actors.workflows.bookings import Bookings, Clerk, Till
+from tests.simulators.actors.workflows.checkouts import CHECKOUT, Checkout, Checkouts
 from tests.simulators.actors.workflows.chores import Courier
 from tests.simulators.actors.workflows.model import Model, Refusal
 from tests.simulators.actors.workflows.program import KEYS, Worker, draw_rounds, waits_in
@@ -39,6 +41,7 @@ WORKFLOW_EFFECTS = (
     "race won",
     "receipt saved",
     "signal taken",
+    "signal kept",
     "child ended",
     "run recovered",
     "run started over",
@@ -51,6 +54,8 @@ WORKFLOW_EFFECTS = (
 )
 #: Runs that callers launch, and the share that they cancel.
 _RUNS, _CANCELLED = 8, 0.3
+#: Runs that fail, and are retried.
+_CHECKOUTS = 2
 #: The share of callers that also make requests which must be refused.
 _MISTAKEN = 0.3
 #: More scheduled calls than a seed has.
@@ -106,6 +111,8 @@ class _WorkflowSimulation(ClusterSimulation):
         self.registry.register(Courier, model=self._model)
         self.registry.register(Clerk, bookings=self._bookings)
         self.registry.register(Till, bookings=self._bookings)
+        self._checkouts = Checkouts(self._model)
+        self.registry.register(Checkout, checkouts=self._checkouts)
         self._commits = Commits()
         self._callers = self._clients = Clients(self.network)
         self._tasks: list[asyncio.Task[None]] = []
@@ -138,6 +145,9 @@ class _WorkflowSimulation(ClusterSimulation):
             runs.append(Action(random.uniform(1.0, TROUBLE / 3), "outage in a step", (0.0, 0.0, 0.0)))
             weights = {kind: weight for kind, weight in _FAULTS.items() if not kind.startswith(("kill", "ambush"))}
         faults = draw_weighted(self.world.stream("faults"), weights, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
+        random = self.world.stream("checkouts")
+        times = [random.uniform(1.0, TROUBLE - 3.0) for _ in range(_CHECKOUTS)]
+        runs += [Action(at, "checkout", (random.random(), 0.0, 0.0)) for at in times]
         return in_order([*runs, *faults])
 
     def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
@@ -149,11 +159,26 @@ class _WorkflowSimulation(ClusterSimulation):
             super()._strike(kind, member, seconds, how)
 
     def _act(self, action: Action) -> None:
-        if action.kind != "launch":
+        if action.kind not in ("launch", "checkout"):
             super()._act(action)
+            return
+        name = f"r{action.draws[0] * 1e6:.0f}"
+        random = Random(action.draws[0])
+        if action.kind == "launch":
+            caller = self._call(name, random)
         else:
-            caller = self._call(f"r{action.draws[0] * 1e6:.0f}", Random(action.draws[0]))
-            self._tasks.append(self._clients.process.spawn(caller))
+            caller = self._checkouts.play(name, random, partial(self._ask, random))
+        self._tasks.append(self._clients.process.spawn(caller))
+
+    async def _ask(self, random: Random, call: Callable[[ActorAccess], Awaitable[_Result]]) -> _Result:
+        """Make a request through any client, and repeat it until the cluster has served it."""
+        while True:
+            try:
+                return await call(self._clients.of(random.choice(self.nodes)))
+            except OrbitError as error:
+                if isinstance(error, InvocationFailed | WorkflowCancelled) and _NO_VERDICT not in error.message:
+                    raise
+                await asyncio.sleep(_PAUSE)
 
     async def _call(self, id: str, random: Random) -> None:
         """Launch a random workflow run, send it the signals that it waits for, and perhaps cancel it.
@@ -166,14 +191,7 @@ class _WorkflowSimulation(ClusterSimulation):
         self.world.note("caller", f"launches {rounds} on {key}")
 
         async def ask(call: Callable[[ActorAccess, Worker], Awaitable[_Result]]) -> _Result:
-            while True:
-                client = self._clients.of(random.choice(self.nodes))
-                try:
-                    return await call(client, client.actor(Worker, key))
-                except OrbitError as error:
-                    if isinstance(error, InvocationFailed | WorkflowCancelled) and _NO_VERDICT not in error.message:
-                        raise
-                    await asyncio.sleep(_PAUSE)
+            return await self._ask(random, lambda client: call(client, client.actor(Worker, key)))
 
         await ask(lambda client, worker: client.launch(worker.work, id, rounds, [], is_endless, id=id))
         if random.random() < _MISTAKEN:
@@ -208,7 +226,7 @@ class _WorkflowSimulation(ClusterSimulation):
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
         if machine == ACTORS and (changes := self._commits.apply(index, data)):
-            self._model.commit(changes)
+            self._model.commit([change for change in changes if change.actor.addressable_type != CHECKOUT])
         self._bookings.note_parked(self._commits.records.state.parked(_MOST_PARKED))
 
     def _open_work(self) -> str:
@@ -217,7 +235,7 @@ class _WorkflowSimulation(ClusterSimulation):
         return "" if all(task.done() for task in self._tasks) else "callers wait"
 
     def _count_lasting_calls(self) -> int:
-        return len(self._model.runs)  # each expires in a week
+        return len(self._model.runs) + len(self._checkouts.launched)  # each expires in a week
 
     def _check_results(self) -> None:
         for task in self._tasks:
