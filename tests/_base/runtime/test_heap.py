@@ -41,10 +41,17 @@ def test_freed_memory_is_kept_as_far_as_the_messages_need_it(size, variables, is
 
 
 @on_glibc
-@pytest.mark.parametrize(("way", "copies", "is_kept"), [("received", 4, True), ("sent", 2, True), ("sent", 4, False)])
+@pytest.mark.parametrize(("way", "copies", "is_kept"), [("received", 3, True), ("sent", 2, True), ("sent", 3, False)])
 def test_a_sender_keeps_less_than_a_receiver(way, copies, is_kept):
     kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(4 << 20), str(copies), way])
     assert (int(kept) > 6000) is is_kept
+
+
+@on_glibc
+@pytest.mark.parametrize("way", ["received", "sent"])
+def test_at_most_16_mib_are_kept_however_large_a_message_was(way):
+    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(64 << 20), "5", way])
+    assert int(kept) < 16 << 10
 
 
 @pytest.mark.pypy
