@@ -28,6 +28,7 @@ _PATIENCE = 5.0
 #: OpenTelemetry names that contain dots, by label.
 _ATTRIBUTES = {
     "error_type": "error.type",
+    "network_peer_address": "network.peer.address",
     "rpc_method": "rpc.method",
     "rpc_status_code": "rpc.status_code",
     "rpc_system_name": "rpc.system.name",
@@ -139,7 +140,9 @@ class OpenTelemetryProducer(MetricProducer):  # type: ignore[misc, unused-ignore
         return sdk.Metric(dotted, text, _UNITS.get(unit, ""), data)
 
     def _point(self, sample: Sample, now: int) -> Any:
-        labels = {_ATTRIBUTES.get(label, label): value for label, value in sample.labels.items()}
+        labels: dict[str, str | int] = {_ATTRIBUTES.get(label, label): value for label, value in sample.labels.items()}
+        if "server.port" in labels:
+            labels["server.port"] = int(labels["server.port"])
         if not isinstance(value := sample.value, Histogram):
             return self._sdk.NumberDataPoint(labels, self._started, now, float(value))
         bounds, seen = zip(*value.cumulative(), strict=True)

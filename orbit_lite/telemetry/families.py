@@ -7,7 +7,7 @@ from collections.abc import Mapping
 HELP: Mapping[str, str] = {
     # calls
     "rpc_server_call_duration_seconds": "Duration of the gRPC calls that this node served.",
-    "rpc_client_call_duration_seconds": "Duration of each attempt of the unary gRPC calls that this node made.",
+    "rpc_client_call_duration_seconds": "Duration of the gRPC calls that this node made, each with all its attempts.",
     "rpc_server_request_size_bytes": "Size of the messages that this node got, before compression.",
     "rpc_server_response_size_bytes": "Size of the messages that this node sent as answers, before compression.",
     "orbit_actor_call_duration_seconds": "Duration of the calls to the actors on this node, by type and method.",
@@ -19,9 +19,9 @@ HELP: Mapping[str, str] = {
     # connections to others
     "orbit_transport_connections": "Open connections to an endpoint.",
     "orbit_transport_open_streams": "Calls to an endpoint that are in progress.",
-    "orbit_transport_requests_total": "Calls to an endpoint.",
-    "orbit_transport_errors_total": "Calls to an endpoint that failed.",
-    "orbit_transport_latency_ms": "Moving average of the latency of successful calls to an endpoint.",
+    "orbit_transport_requests_total": "Attempts of calls to an endpoint.",
+    "orbit_transport_errors_total": "Attempts of calls to an endpoint that failed.",
+    "orbit_transport_latency_ms": "Moving average of the latency of successful unary attempts at an endpoint.",
     "orbit_pool_waiting_calls": (
         "Calls to an endpoint that wait for a connection, or for room under its concurrency limit."
     ),

@@ -49,13 +49,21 @@ class Buckets:
 _FINE = [1e-6 * 2 ** (index / 8) for index in range(255)]
 #: Durations of calls, in seconds, as OpenTelemetry's semantic conventions divide them.
 CALLS = Buckets((0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10), _FINE)
+#: The bounds that gRFC A66 and OpenTelemetry give to the durations of gRPC calls, in seconds.
+_A66 = (
+    *(0.00001, 0.00005, 0.0001, 0.0003, 0.0006, 0.0008, 0.001, 0.002, 0.003, 0.004, 0.005, 0.006, 0.008),
+    *(0.01, 0.013, 0.016, 0.02, 0.025, 0.03, 0.04, 0.05, 0.065, 0.08, 0.1, 0.13, 0.16, 0.2, 0.25, 0.3, 0.4, 0.5),
+    *(0.65, 0.8, 1, 2, 5, 10, 20, 50, 100),
+)
+#: Durations of gRPC calls. They have the bounds of CALLS, too, since a query may name any of those.
+GRPC_CALLS = Buckets(sorted({*_A66, *CALLS.shown[:-1]}), _FINE)
 #: Durations of steps inside a node, in seconds: most are shorter than the first bound of CALLS.
 STEPS = Buckets(
     (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10), _FINE
 )
 #: Sizes of messages, in bytes.
 SIZES = Buckets([64 << 2 * step for step in range(10)])
-_ALL_BUCKETS = (CALLS, STEPS, SIZES)
+_ALL_BUCKETS = (CALLS, STEPS, SIZES, GRPC_CALLS)
 
 #: A histogram as plain data: which of these buckets it has, its sum, its largest number, and the counts that are not 0.
 HistogramData = tuple[int, float, float, Mapping[int, int]]
@@ -232,10 +240,11 @@ class MethodStats:
         replies: the sizes of the replies in bytes, where they are known.
     """
 
-    __slots__ = ("failures", "latency", "replies", "requests")
+    __slots__ = ("_buckets", "failures", "latency", "replies", "requests")
 
-    def __init__(self) -> None:
-        self.latency = Histogram(CALLS)
+    def __init__(self, *, _buckets: Buckets = CALLS) -> None:
+        self._buckets = _buckets
+        self.latency = Histogram(_buckets)
         self.failures: dict[str, Histogram] = {}
         self.requests = Histogram(SIZES)
         self.replies = Histogram(SIZES)
@@ -246,7 +255,7 @@ class MethodStats:
         if durations is None:
             if len(self.failures) >= _KINDS:
                 kind = _OTHER_KIND
-            durations = self.failures.setdefault(kind, Histogram(CALLS))
+            durations = self.failures.setdefault(kind, Histogram(self._buckets))
         durations.record(seconds)
         if len(self.requests.new) >= BATCH:
             self.sort_in()
@@ -276,7 +285,8 @@ class CallStats:
             OTHER_METHOD.
     """
 
-    def __init__(self, *, max_methods: int = 1000) -> None:
+    def __init__(self, *, max_methods: int = 1000, _buckets: Buckets = CALLS) -> None:
+        self._buckets = _buckets
         self._max_methods = max_methods
         self._methods: dict[str, MethodStats] = {}
 
@@ -286,7 +296,7 @@ class CallStats:
         if stats is None:
             if len(self._methods) >= self._max_methods:
                 name = OTHER_METHOD
-            stats = self._methods.setdefault(name, MethodStats())
+            stats = self._methods.setdefault(name, MethodStats(_buckets=self._buckets))
         return stats
 
     @property

@@ -111,6 +111,15 @@ async def test_opentelemetrys_exporter_sends_a_nodes_metrics(receiver: Any) -> N
     assert list(point.bucket_counts) == [0] * 7 + [1] + [0] * 6 + [1]
 
 
+async def test_opentelemetry_gets_a_servers_labels_with_the_names_and_types_of_its_conventions() -> None:
+    pytest.importorskip("opentelemetry.sdk")
+    labels = {"server_address": "shop", "server_port": "443", "network_peer_address": "10.0.0.1"}
+    sample = Sample("rpc_client_call_duration_seconds", Histogram(CALLS), labels)
+    [scope] = OpenTelemetryProducer(SimpleNamespace(samples=lambda: [sample])).produce()
+    [point] = scope.metrics[0].data.data_points
+    assert point.attributes == {"server.address": "shop", "server.port": 443, "network.peer.address": "10.0.0.1"}
+
+
 async def test_each_metric_gets_its_name_back_on_the_way_from_opentelemetry_to_prometheus() -> None:
     """The suffixes are those of OpenTelemetry's specification, "Prometheus and OpenMetrics Compatibility"."""
     pytest.importorskip("opentelemetry.sdk")

@@ -41,7 +41,7 @@ def test_plain_text_for_people_and_promtool() -> None:
         "# HELP orbit_raft_term This node's Raft term, which grows with each election.",
         "orbit_raft_term 3",
         "# TYPE orbit_transport_requests_total counter",
-        "# HELP orbit_transport_requests_total Calls to an endpoint.",
+        "# HELP orbit_transport_requests_total Attempts of calls to an endpoint.",
         'orbit_transport_requests_total{endpoint="http://a:1"} 7',
         'orbit_transport_requests_total{endpoint="http://b:1"} 8',
     ]

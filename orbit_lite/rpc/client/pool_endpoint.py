@@ -30,6 +30,7 @@ from orbit_lite.rpc.client.calls.limit_pause import LimitPause
 from orbit_lite.rpc.client.calls.record import Holdup
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
+from orbit_lite.rpc.client.durations import Durations, labels_of
 from orbit_lite.rpc.client.options import ClientOptions, verified_name
 from orbit_lite.rpc.client.outage import Outage
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, throttling_of
@@ -43,7 +44,7 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.log_limit import LogLimit
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig, connect_timeout_of
 from orbit_lite.rpc.wire.headers import OK
-from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
+from orbit_lite.telemetry.metrics import Sample
 
 log = logging.getLogger("orbit_lite.rpc")
 
@@ -167,8 +168,8 @@ class PoolEndpoint:
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint, max_waiting)
         self.latency: float | None = None
         """Moving average in seconds; None before the first sample."""
-        #: The unary calls, by method.
-        self.calls = CallStats()
+        #: The calls of the channels to this endpoint alone.
+        self.durations = Durations(labels_of(endpoint))
         self._requests = self._errors = self._dials = self._dial_failures = 0
         self._wait_queue: dict[Waiter, asyncio.Future[None]] = {}
         self._dialling = Tasks()
@@ -345,31 +346,28 @@ class PoolEndpoint:
         if self.assignment.ended(slot, monotonic()):
             self.carry_out()
 
-    def ended(self, slot: Slot | None, status: Status | None, started: float, stats: MethodStats | None) -> None:
-        """Give back the connection of a call that has ended, and count the call in the statistics.
+    def ended(self, slot: Slot | None, status: Status | None, started: float, is_unary: bool) -> None:
+        """Give back the connection of an attempt that has ended, and count the attempt in the statistics.
 
         Args:
-            slot: the connection that the call has used, or None if it got none.
-            status: the call's gRPC status, or None if the caller abandoned the call before it had a status.
-            started: when the call began, in monotonic seconds.
-            stats: the statistics of the call's method. None for a streaming call.
+            slot: the connection that the attempt has used, or None if it got none.
+            status: the attempt's gRPC status, or None if the caller abandoned it before it had a status.
+            started: when the attempt began, in monotonic seconds.
+            is_unary: False for a stream, whose duration says nothing about latency.
         """
         now = self.last_used = monotonic()
         if slot is not None:
             slot.requests += 1
             if self.assignment.ended(slot, now):
                 self.carry_out()
-        latency = now - started
         self._requests += 1
         if status is not OK:
             if status is not None:
                 self._errors += 1
                 if slot is not None:
                     slot.errors += 1
-                if stats is not None:
-                    stats.failed(status.name, latency)
-        elif stats is not None:
-            stats.latency.record(latency)
+        elif is_unary:
+            latency = now - started
             old = self.latency
             self.latency = latency if old is None else old + EMA_WEIGHT * (latency - old)
             if slot is not None:
@@ -535,14 +533,7 @@ class PoolEndpoint:
         for name, number in numbers.items():
             yield Sample(f"orbit_{name}", number, {"endpoint": stats.endpoint})
         yield from self.admission.samples()
-        labels = {**GRPC, "server_address": self.endpoint.path or self.endpoint.host or ""}
-        if self.endpoint.name is not None:
-            labels |= {"server_address": self.endpoint.name, "network_peer_address": labels["server_address"]}
-        if self.endpoint.port is not None:
-            labels["server_port"] = str(self.endpoint.port)
-        if self.endpoint.web_prefix:
-            labels["url_path"] = self.endpoint.web_prefix
-        yield from self.calls.samples("rpc_client", "rpc_method", "rpc_status_code", labels)
+        yield from self.durations.samples()
 
     @property
     def stats(self) -> EndpointStats:

@@ -22,7 +22,6 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers
 from orbit_lite.rpc.wire.overload import is_critical
-from orbit_lite.telemetry.metrics import MethodStats
 
 #: Seconds after which a call with `wait_for_ready` asks an open breaker again.
 _SHORTEST_RECHECK = 0.05
@@ -69,7 +68,7 @@ class PooledCaller(Caller):
         path: the method, as `/package.Service/Method`.
         at: the call's deadline in monotonic seconds, or inf.
         started: when the call began.
-        stats: the method's statistics. None for a stream, whose duration says nothing about latency.
+        is_unary: False for a stream, whose duration says nothing about latency.
         attempt: None for a call's first attempt, which runs on the shared channel.
 
     Attributes:
@@ -83,10 +82,10 @@ class PooledCaller(Caller):
         "_holdup",
         "_is_admitted",
         "_is_reserved",
+        "_is_unary",
         "_path",
         "_sent",
         "_started",
-        "_stats",
         "_waits_for_breaker",
         "at",
         "record",
@@ -101,7 +100,7 @@ class PooledCaller(Caller):
         path: str,
         at: float,
         started: float,
-        stats: MethodStats | None,
+        is_unary: bool,
         *,
         attempt: Attempt | None = None,
     ) -> None:
@@ -116,7 +115,7 @@ class PooledCaller(Caller):
         self._waits_for_breaker = False
         self.at = at
         self._started = self._sent = started  # `_sent`: after the wait for admission
-        self._stats = stats
+        self._is_unary = is_unary
         self.slot: Slot | None = None
         self._is_reserved = False  # whether the call has its slot, but has not tried to open a stream there
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
@@ -150,7 +149,7 @@ class PooledCaller(Caller):
             return exchange
         if self._endpoint.admission.is_active and self._is_admitted is None:
             needs_admission = not is_critical(headers)
-            if needs_admission and not self._endpoint.admission.admit_at_once(is_unary=self._stats is not None):
+            if needs_admission and not self._endpoint.admission.admit_at_once(is_unary=self._is_unary):
                 return None
             self._is_admitted = needs_admission
         exchange = self._channel.open_at_once(headers, data, now, expires, is_admitted=True)
@@ -176,7 +175,7 @@ class PooledCaller(Caller):
             endpoint.claim_loop()
             first = Deadline.min(deadline, current_deadline())
             expires = inf if first is None else first.at
-            await endpoint.admission.admit(expires, is_unary=self._stats is not None, path=self._path, holdup=holdup)
+            await endpoint.admission.admit(expires, is_unary=self._is_unary, path=self._path, holdup=holdup)
             self._is_admitted, self._sent = True, time.monotonic()
         slot = await endpoint.acquire(avoid, deadline, holdup)
         self._take(slot)
@@ -217,20 +216,20 @@ class PooledCaller(Caller):
         endpoint, slot, self.slot = self._endpoint, self.slot, None
         if self._attempt is not None:
             self._attempt.tail = None if stream is None else stream.tail
-        endpoint.ended(slot, status, self._started, self._stats)
+        endpoint.ended(slot, status, self._started, self._is_unary)
         if error is not None or self._is_admitted or endpoint.admission.is_active:
             self._settle(status, slot, stream, error)
         for observer in endpoint.observers:
             if stream is not None:
-                observer.call_ended(status, stream, error, self._started, "" if self._stats is None else self._path)
-            elif self._stats is not None:
+                observer.call_ended(status, stream, error, self._started, self._path if self._is_unary else "")
+            elif self._is_unary:
                 observer.note_ended(self._path)
 
     def _settle(
         self, status: Status | None, slot: Slot | None, stream: Stream | Exchange | None, error: OrbitError | None
     ) -> None:
         """Tell the endpoint's breaker and concurrency limit, and the call's record, how the call ended."""
-        admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._stats is not None
+        admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._is_unary
         attempt = self._attempt
         record = self.record or (None if attempt is None else attempt.record)
         if error is not None and record is not None:

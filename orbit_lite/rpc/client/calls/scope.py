@@ -1,4 +1,4 @@
-"""The `async with` block of a client's call: its task, its span and its interceptors.
+"""The `async with` block of a client's call: its task, its span, its duration and its interceptors.
 
 Interceptors are context managers. Normally a retry exits them for the failed attempt, and enters them again for the
 next. In three cases they stay entered instead:
@@ -15,9 +15,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from typing import Any
+from time import monotonic
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite.errors import OrbitError, Status
+from orbit_lite.rpc.client.calls.counting import count_call, status_after
 from orbit_lite.rpc.client.calls.stream import ClientStream
 from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.endpoint import Endpoint
@@ -25,6 +27,9 @@ from orbit_lite.rpc.interceptors import InterceptedCall, Interceptor
 from orbit_lite.rpc.tracing import CallSpan, CallTracing
 from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.metadata import Metadata
+
+if TYPE_CHECKING:
+    from orbit_lite.telemetry.metrics import MethodStats
 
 _REPLACEABLE = frozenset({"send_message", "recv_message"})
 
@@ -44,15 +49,29 @@ class CallScope:
         metadata: the request's metadata without the changes of interceptors, which run again for a retry.
         owner: the task that runs the block. None outside the block.
         span: the call's span, until it has ended.
+        stats: counts the call, until it has ended.
         stays_entered: whether a retry never runs the interceptors again.
     """
 
-    __slots__ = ("_call", "_entered", "_tracing", "metadata", "owner", "span", "stays_entered")
+    __slots__ = (
+        "_call",
+        "_entered",
+        "_refusal",
+        "_started",
+        "_tracing",
+        "metadata",
+        "owner",
+        "span",
+        "stats",
+        "stays_entered",
+    )
 
     def __init__(self, metadata: Metadata, tracing: CallTracing | None) -> None:
         self.metadata = metadata
         self.owner: asyncio.Task[object] | None = None
         self.span: CallSpan | None = None
+        self.stats: MethodStats | None = None
+        self._refusal: OrbitError | None = None  # of the last message that the call has refused to send
         self.stays_entered = False
         self._tracing = tracing
         self._call: InterceptedCall | None = None  # the interceptors' argument; None if there are none
@@ -72,7 +91,7 @@ class CallScope:
             await self._enter_interceptors(call, target.interceptors)
         except BaseException as error:
             self._call = None
-            self.fail_span(error)
+            self.note_failed_start(error)
             raise
 
     def exit(self, error: BaseException | None) -> Awaitable[bool]:
@@ -113,7 +132,12 @@ class CallScope:
             return False
         return not stream.method.client_streaming and asyncio.current_task() is self.owner
 
-    # ---------------------------------------------------------------- the span
+    # ---------------------------------------------------------------- the span and the duration
+
+    def count_in(self, stats: MethodStats) -> None:
+        """Let the call's duration, from now on, count in `stats`."""
+        self.stats = stats
+        self._started = monotonic()
 
     def sample(self, call: InterceptedCall, endpoint: Endpoint | None) -> None:
         """Decide whether the call is traced, and begin its span if it is. Only the first decision counts."""
@@ -123,22 +147,37 @@ class CallScope:
             self.span = CallSpan(tracing, call.method, endpoint)
             call.metadata = self.span.with_context(call.metadata)
 
-    def end_span(self, status: Status | None, raised: BaseException | None = None) -> None:
-        """End the call's span, if it has one. The arguments are those of `CallSpan.end`."""
-        if self.span is not None:
-            self.span.end(status, raised)
-            self.span = None
+    def note_end(self, status: Status | None, raised: BaseException | None = None) -> None:
+        """End the call's span, and count the call. Only the first end counts.
 
-    def fail_span(self, error: BaseException) -> None:
-        """End the span of a call whose block has failed to begin."""
+        Args:
+            status: None if the caller leaves the call before its end.
+            raised: the exception in the caller's code, if any. It counts only if it came from `note_refusal`.
+        """
+        if status is None and self._refusal is not None and raised is self._refusal:
+            status = self._refusal.code
+        self._refusal = None  # its traceback refers to the call
+        if self.span is not None:
+            self.span.end(status)
+            self.span = None
+        self._count(Status.CANCELLED if status is None else status)
+
+    def note_failed_start(self, error: BaseException) -> None:
+        """End the span of a call whose block has failed to begin, and count the call."""
         if self.span is not None:
             self.span.end_after(error)
             self.span = None
+        self._count(status_after(error))
 
     def note_refusal(self, error: OrbitError) -> None:
-        """Record that the call has refused to send a message. If the error ends the block, it is the span's status."""
-        if self.span is not None:
-            self.span.refusal = error
+        """Record that the call has refused to send a message. If the error ends the block, it is the call's status."""
+        if self.span is not None or self.stats is not None:
+            self._refusal = error
+
+    def _count(self, status: Status) -> None:
+        if self.stats is not None:
+            count_call(self.stats, status, self._started)
+            self.stats = None
 
     # ---------------------------------------------------------------- the interceptors
 

@@ -49,7 +49,7 @@ class Senders:
     def fail(self, error: BaseException) -> None:
         """Cancel the call because its requests cannot be sent. The task that reads the replies gets the error."""
         if self._retriable.is_running and self._retriable.request is not SENT:
-            self._scope.end_span(self._retriable.status, error)
+            self._scope.note_end(self._retriable.status, error)
             failure = Cancelled(f"sending the request failed: {type(error).__name__}", executed=Executed.MAYBE)
             failure.__cause__ = error
             self._retriable.end_with(failure)
