@@ -28,6 +28,7 @@ __all__ = [
     "forgive_resets",
     "in_forked_child",
     "need_posix",
+    "peer_credentials",
     "time_since_progress",
     "unix_family",
 ]
@@ -47,6 +48,12 @@ USER_TIMEOUT_OPTION: Final[int | None] = getattr(socket, "TCP_USER_TIMEOUT", Non
 PEEK_FLAG: Final[int | None] = getattr(socket, "MSG_PEEK", None)
 #: tcpi_last_data_sent, tcpi_last_ack_recv and tcpi_notsent_bytes of Linux's `struct tcp_info`.
 _TCP_INFO = struct.Struct("=44xI8xI84xI")
+#: The pid, uid and gid of Linux's `struct ucred`.
+_UCRED = struct.Struct("=iII")
+#: The uid and the first of the 16 groups of macOS's `struct xucred`.
+_XUCRED = struct.Struct("=4xI4xI60x")
+#: The level and the options by which macOS tells the peer of a Unix socket (sys/un.h).
+_SOL_LOCAL, _LOCAL_PEERCRED, _LOCAL_PEERPID = 0, 1, 2
 
 
 def count_resent(connection: socket.socket) -> int | None:
@@ -73,6 +80,22 @@ def time_since_progress(connection: socket.socket | None) -> float:
             if unsent_bytes:  # a dead peer is sent data again, and a stalled peer acknowledges probes
                 return float(max(since_sent_ms, since_acknowledged_ms)) / 1000
     return math.inf
+
+
+def peer_credentials(connection: socket.socket | None) -> tuple[int | None, int | None, int | None]:
+    """Return the uid, gid and pid of the process at the other end of a Unix socket, as they were when it connected.
+
+    Each is None if the system does not tell it.
+    """
+    uid = gid = pid = None
+    if connection is not None:
+        with suppress(OSError, struct.error):  # the connection has ended
+            if sys.platform == "linux" and connection.family == socket.AF_UNIX:
+                pid, uid, gid = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+            elif sys.platform == "darwin" and connection.family == socket.AF_UNIX:
+                uid, gid = _XUCRED.unpack(connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size))
+                pid = connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERPID)
+    return uid, gid, pid or None  # Linux says 0 for a process outside our namespace of pids
 
 
 def in_forked_child(reset: Callable[[], object]) -> None:

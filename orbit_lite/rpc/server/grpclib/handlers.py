@@ -14,6 +14,7 @@ from typing import Any
 from grpclib.const import Handler
 from grpclib.const import Status as GrpclibStatus
 
+from orbit_lite._base.system import peer_credentials
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.rpc.deadline import Deadline
@@ -118,15 +119,22 @@ class _Call:
     asgi_scope = None
 
     def __init__(self, method: Method, stream: Any, identity: CallerIdentity | None) -> None:
-        address = stream.peer.addr()
-        host, port = address[:2] if isinstance(address, tuple) else (None, None)
         self.method = method
-        self.peer = Peer(host, port, stream.peer.cert() or None, identity)
+        self.peer = _peer_of(stream, identity)
         self.identity = identity
         self.metadata = Metadata(stream.metadata)
         self.deadline = None if stream.deadline is None else Deadline.of(stream.deadline)
         self.user_agent = stream.user_agent
         self.context = CallContext(method.path, self.peer, self.metadata, user_agent=self.user_agent)
+
+
+def _peer_of(stream: Any, identity: CallerIdentity | None) -> Peer:
+    address = stream.peer.addr()
+    certificate = stream.peer.cert() or None
+    if isinstance(address, tuple):
+        return Peer(address[0], address[1], certificate, identity)
+    uid, gid, pid = peer_credentials(stream.peer._transport.get_extra_info("socket"))
+    return Peer(certificate=certificate, identity=identity, uid=uid, gid=gid, pid=pid)
 
 
 async def _admit(guard: Decider, call: _Call, stream: Any) -> bool:
