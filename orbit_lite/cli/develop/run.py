@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from orbit_lite._base.runtime.pauses import limit_pauses
 from orbit_lite._base.system.processes import allow_more_files, allow_restarts, usable_cores
@@ -19,6 +21,7 @@ from orbit_lite.cli.output import print_json
 from orbit_lite.cli.paths import UserPath
 from orbit_lite.cli.problems import Problem
 from orbit_lite.cli.runner.settings import Settings
+from orbit_lite.errors import ParseError
 
 if TYPE_CHECKING:
     from orbit_lite.cli.runner.processes import Ports
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
 
 _PORT = WholeNumber(0, 65535)
 _FILE = UserPath(exists=True)
+_LOOPBACK = "127.0.0.1"
 
 
 def _workers(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
@@ -34,6 +38,14 @@ def _workers(context: click.Context, option: click.Parameter, text: str | None) 
 
 def _http_port(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
     return None if text == "off" else _PORT(text, option, context)
+
+
+def _socket_mode(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    if not re.fullmatch("0?[0-7]{3}", text):
+        raise click.BadParameter("write three octal digits, such as 660")
+    return int(text, 8)
 
 
 @click.command(short_help="Serve your own gRPC services.")
@@ -47,11 +59,17 @@ def _http_port(context: click.Context, option: click.Parameter, text: str | None
 @click.option(
     "-b",
     "--bind",
-    default="127.0.0.1",
+    default=_LOOPBACK,
     envvar="ORBIT_BIND",
     show_default=True,
     metavar="ADDRESS",
-    help="Address to listen on.",
+    help="Address to listen on, or unix:PATH for a Unix socket.",
+)
+@click.option(
+    "--socket-mode",
+    callback=_socket_mode,
+    metavar="OCTAL",
+    help="Permissions of the Unix socket, such as 660. Default: by the umask.",
 )
 @click.option(
     "-p",
@@ -112,6 +130,7 @@ def _http_port(context: click.Context, option: click.Parameter, text: str | None
 def run(
     *,
     app_dir: Path | None,
+    bind: str,
     workers: int | None,
     insecure: bool,
     no_reflection: bool,
@@ -132,7 +151,14 @@ def run(
     within a second of the first SIGTERM.
     """
     log_level = log_level or ("debug" if dev_mode else "info")
-    settings = Settings(reflection=not no_reflection, log_level=log_level, **options)
+    path = _socket_path(bind)
+    settings = Settings(
+        bind=bind if path is None else _LOOPBACK,
+        path=path,
+        reflection=not no_reflection,
+        log_level=log_level,
+        **options,
+    )
     _check(settings, insecure=insecure)
     if reload and workers is not None:
         raise click.UsageError("--reload serves in one process: leave out --workers")
@@ -157,6 +183,22 @@ def run(
             serve_here(settings, on_ready)
 
 
+def _socket_path(bind: str) -> str | None:
+    """Return the path of the Unix socket that --bind names, or None for a host. Raises UsageError."""
+    if bind.startswith("unix-abstract:"):
+        raise click.UsageError(f"--bind {bind}: abstract sockets are not supported: write unix:PATH")
+    if not bind.startswith("unix:"):
+        return None
+    if click.get_current_context().get_parameter_source("port") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("a Unix socket has no port: leave out --grpc-port")
+    from orbit_lite.rpc.endpoint import Endpoint
+
+    try:
+        return Endpoint.parse(bind).path
+    except ParseError as error:
+        raise click.UsageError(f"--bind: {error.message}") from None
+
+
 def _check(settings: Settings, *, insecure: bool) -> None:
     """Raise UsageError if the arguments and options do not fit together."""
     for name in settings.names:
@@ -165,9 +207,8 @@ def _check(settings: Settings, *, insecure: bool) -> None:
             raise click.UsageError(f"{name!r} is not MODULE:NAME: write shop:Shop for the class Shop in shop.py")
     if settings.origins and settings.http_port is None:
         raise click.UsageError("--origin needs --http-port")
-    if settings.bind.startswith(("unix:", "unix-abstract:")):
-        advice = "use a TCP address, or `Server.start(path=…)` in a program of your own"
-        raise click.UsageError(f"--bind {settings.bind}: Unix sockets are not supported by this command: {advice}")
+    if settings.socket_mode is not None and settings.path is None:
+        raise click.UsageError("--socket-mode needs --bind unix:PATH")
     if ":" in settings.bind and ip_of(settings.bind) is None:
         raise click.UsageError(f"--bind {settings.bind}: write only the address, and give the port by --grpc-port")
     if settings.certificate is not None:
@@ -184,7 +225,7 @@ def _check(settings: Settings, *, insecure: bool) -> None:
 def _tell_ready(settings: Settings, ports: Ports, services: list[str], *, as_json: bool) -> None:
     scheme = "http" if settings.certificate is None else "https"
     host = f"[{settings.bind}]" if ":" in settings.bind else settings.bind
-    url = f"{scheme}://{host}:{ports.grpc}"
+    url = f"{scheme}://{host}:{ports.grpc}" if settings.path is None else f"unix:{settings.path}"
     http_url = None if ports.http is None else f"{scheme}://{host}:{ports.http}"
     if as_json:
         ready = {

@@ -49,6 +49,7 @@ def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json:
     HOST:PORT is short for --endpoint HOST:PORT. Beside --endpoint, the argument is always a SERVICE.
     The services `readiness` and `liveness` are for orchestrators: a node that is not live needs a restart.
     Without --endpoint, it finds the port as `serve` does: by ORBIT_GRPC_PORT, the configuration file, or PORT.
+    If ORBIT_BIND names a Unix socket, it asks there.
 
     \b
     Exit status, the same as that of grpc_health_probe:
@@ -75,6 +76,8 @@ def _served_endpoint() -> str | None:
     """
     if names_node():
         return None
+    if os.environ.get("ORBIT_BIND", "").startswith("unix:"):  # for the command `run`
+        return os.environ["ORBIT_BIND"]
     if not any(map(os.environ.get, _SETTINGS)) and not any(map(os.path.isfile, _FILES)):
         port = os.environ.get("ORBIT_GRPC_PORT") or os.environ.get("PORT")
         if not port:

@@ -13,7 +13,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from dataclasses import replace
 from functools import partial
 from types import FrameType
@@ -35,6 +35,7 @@ from orbit_lite._base.system.signals import (
 from orbit_lite._base.system.sockets import BACKLOG, BALANCES_PORTS, bound_socket
 from orbit_lite.cli.runner.serving import CLEANUP, Serving
 from orbit_lite.cli.runner.settings import HttpSockets, Settings
+from orbit_lite.cli.runner.shared_socket import SharedSocket
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc.link.sockets import keep_from_children
 from orbit_lite.rpc.server.binding import bind_for_workers, listen
@@ -55,9 +56,9 @@ _log = logging.getLogger("orbit_lite.run")
 
 
 class Ports(NamedTuple):
-    """The numbers of the ports that are bound."""
+    """The numbers of the ports that are bound. A Unix socket has none."""
 
-    grpc: int
+    grpc: int | None
     http: int | None
 
 
@@ -65,13 +66,18 @@ class Ports(NamedTuple):
 OnReady = Callable[[Ports, list[str]], None]
 
 
-def _listen(settings: Settings, sockets: ExitStack) -> tuple[socket.socket, socket.socket | None, Ports]:
-    """Return the listeners for gRPC and for HTTP, and their ports. Raises IoError if another program has a port."""
-    grpc = sockets.enter_context(listen(settings.bind, settings.port))
-    if settings.http_port is None:
-        return grpc, None, Ports(grpc.getsockname()[1], None)
-    http = sockets.enter_context(listen(settings.bind, settings.http_port, option="--http-port"))
-    return grpc, http, Ports(grpc.getsockname()[1], http.getsockname()[1])
+def _listen(settings: Settings, sockets: ExitStack) -> tuple[socket.socket | None, socket.socket | None, Ports]:
+    """Return the TCP listeners for gRPC and for HTTP, and their ports. Raises IoError if another program has a port."""
+    grpc = http = None
+    if settings.path is None:
+        grpc = sockets.enter_context(listen(settings.bind, settings.port))
+    if settings.http_port is not None:
+        http = sockets.enter_context(listen(settings.bind, settings.http_port, option="--http-port"))
+    return grpc, http, Ports(_port_of(grpc), _port_of(http))
+
+
+def _port_of(listener: socket.socket | None) -> int | None:
+    return None if listener is None else listener.getsockname()[1]
 
 
 # ---------------------------------------------------------------- one process
@@ -132,7 +138,18 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int, *, has
     with ExitStack() as sockets:
         with ExitStack() as probes:  # unlike `_reserve`, `_listen` refuses a port that others are willing to share
             _, _, ports = _listen(settings, probes)
-        reserved = sockets.enter_context(_reserve(settings.bind, ports.grpc))
+        shared = None
+        if settings.path is None:
+            reserved = sockets.enter_context(_reserve(settings.bind, ports.grpc or 0))
+        else:
+            shared = sockets.enter_context(closing(SharedSocket(settings.path, settings.socket_mode)))
+            reserved = shared.listener
+
+        def announce(services: list[str]) -> None:
+            if shared is not None:
+                shared.take_path()
+            on_ready(ports, services)
+
         entries = [partial(_work, settings, None)] * workers
         if ports.http is not None:
             http = sockets.enter_context(_reserve(settings.bind, ports.http))
@@ -146,7 +163,7 @@ def serve_in_workers(settings: Settings, on_ready: OnReady, workers: int, *, has
             entries,
             reserved,
             grace,
-            on_ready=partial(on_ready, ports),
+            on_ready=announce,
             on_stop=sockets.close,
             has_launcher=has_launcher,
         ).run()

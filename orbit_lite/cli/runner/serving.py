@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -53,6 +54,7 @@ class Serving:
     """Serves the user's services in this process. Creating it imports their modules, or raises ConfigurationError.
 
     Args:
+        sock: the listener for gRPC. With None, the server takes the settings' Unix socket over once it is ready.
         servers: an empty list, which gets the servers as they open.
 
     Attributes:
@@ -60,12 +62,13 @@ class Serving:
     """
 
     def __init__(
-        self, settings: Settings, sock: socket.socket, http: HttpSockets | None, servers: list[Server]
+        self, settings: Settings, sock: socket.socket | None, http: HttpSockets | None, servers: list[Server]
     ) -> None:
         self.drain_timeout = settings.drain_timeout
         self._settings = settings
         self._sock = sock
         self._http = http
+        self._first_folder = os.getcwd()
         self._logging = NodeLogging(settings.log_level, settings.log_format)
         with self._loading():
             self._named = import_names(settings.names)
@@ -203,9 +206,18 @@ class Serving:
         if self._http is not None:
             samples = partial(samples_of, app, server, watch, self._http_connections)
             await self._start_http(server, self._http, samples, app.credentials if isinstance(app, MemberApp) else None)
-        await server.start(sock=self._sock, ssl=credentials, plain=probes)
+        await server.start(**self._address(), ssl=credentials, plain=probes)
         self._cleanup.enter_context(watch.watching())
         return names
+
+    def _address(self) -> dict[str, Any]:
+        """Return the arguments that tell `Server.start` where to listen."""
+        path = self._settings.path
+        if self._sock is not None or path is None:
+            return {"sock": self._sock}
+        if os.getcwd() != self._first_folder:  # only then, since the whole path may be too long for a socket
+            path = os.path.join(self._first_folder, path)
+        return {"path": path, "mode": self._settings.socket_mode}
 
     async def _open(self, server: Server) -> Server:
         self._servers.append(server)

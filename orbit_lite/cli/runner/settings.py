@@ -9,10 +9,17 @@ from pathlib import Path
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
-    """The command's arguments and options, which its `--help` describes."""
+    """The command's arguments and options, which its `--help` describes.
+
+    Attributes:
+        bind: the host of the ports.
+        path: the Unix socket that takes the place of `port`, or None.
+    """
 
     names: tuple[str, ...]
     bind: str
+    path: str | None
+    socket_mode: int | None
     port: int
     http_port: int | None
     origins: tuple[str, ...]

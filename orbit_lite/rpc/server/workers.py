@@ -53,6 +53,10 @@ STABLE = 10.0
 LOOK_AGAIN = 5.0
 
 
+def _has_port(sock: socket.socket) -> bool:
+    return sock.family in (socket.AF_INET, socket.AF_INET6)
+
+
 class Worker:
     """Describes one worker process. `run_workers` passes it to your function `main` in that process.
 
@@ -64,7 +68,7 @@ class Worker:
         """0, 1, … A restarted worker keeps its number."""
         self.sock = sock
         """A bound socket for `Server.start(sock=…)`."""
-        self._port: int = sock.getsockname()[1]
+        self._port: int = sock.getsockname()[1] if _has_port(sock) else 0
         self._stopping = asyncio.Event()
 
     @property
@@ -162,6 +166,7 @@ class _Supervisor:
     def __init__(self, entries: Sequence[_Entry], reserved: socket.socket, grace: float, context: BaseContext) -> None:
         self._entries = entries  # one for each worker
         self._reserved = reserved
+        self._is_balanced = BALANCES_PORTS and _has_port(reserved)  # else all workers accept on `reserved`
         self._grace = grace
         self._context = context
         self._places = [_Place(index) for index in range(len(entries))]
@@ -211,7 +216,7 @@ class _Supervisor:
 
     def _start(self, place: _Place) -> None:
         sock = self._reserved
-        if BALANCES_PORTS:
+        if self._is_balanced:
             address = self._reserved.getsockname()
             sock = bound_socket(sock.family, address, reuse_port=True)
         theirs, ours = multiprocessing.Pipe()
@@ -220,7 +225,7 @@ class _Supervisor:
         copies: list[Any] = []
         if self._context.get_start_method() == "fork":
             others = [other.control for other in self._places if other.control is not None]
-            copies = [*others, ours, self._wake, self._waker, *([self._reserved] if BALANCES_PORTS else [])]
+            copies = [*others, ours, self._wake, self._waker, *([self._reserved] if self._is_balanced else [])]
         try:
             work = partial(_work, self._entries[place.index], place.index, sock, theirs, copies=copies)
             process = self._make_process(work, f"worker {place.index}")
@@ -230,7 +235,7 @@ class _Supervisor:
             raise
         finally:
             theirs.close()
-            if BALANCES_PORTS:
+            if self._is_balanced:
                 sock.close()
         place.process, place.control, place.started = process, ours, time.monotonic()
         log.info("worker %d is process %d", place.index, process.pid)
@@ -269,7 +274,7 @@ class _Supervisor:
 
     def _end_all(self) -> None:
         """Tell all workers to stop, and wait for them within the grace period."""
-        if not BALANCES_PORTS:
+        if not self._is_balanced:
             self._reserved.close()  # else new clients would wait for workers that no longer accept
         for place in self._places:
             if place.control is not None:

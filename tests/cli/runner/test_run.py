@@ -9,6 +9,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -159,7 +160,8 @@ def generated(tmp_path_factory):
 class Command(subprocess.Popen):
     def __init__(self, folder, arguments, launcher):
         environ = {name: value for name, value in os.environ.items() if not name.startswith("ORBIT_")}
-        words = [sys.executable, *launcher, "run", "-p", "0", "--json", *map(str, arguments)]
+        port = [] if any("unix:" in str(argument) for argument in arguments) else ["-p", "0"]
+        words = [sys.executable, *launcher, "run", *port, "--json", *map(str, arguments)]
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         super().__init__(words, cwd=folder, env=environ, encoding="utf-8", start_new_session=True, **pipes)
 
@@ -595,6 +597,23 @@ def test_reload_outlasts_a_mistake_and_serves_the_changed_code(run, tmp_path):
 
 
 @pytest.mark.slow
+@needs.unix_sockets
+def test_reload_serves_the_changed_code_on_a_unix_socket_that_health_and_call_reach(run, tmp_path, monkeypatch, capsys):
+    with tempfile.TemporaryDirectory() as folder:  # `tmp_path` may be too long for a socket
+        address = f"unix://{folder}/till.sock"
+        monkeypatch.setenv("PORT", "1")  # a platform's variable is no contradiction
+        command = run("till:Till", "--reload", "--bind", address).ready()
+        assert (command.about["url"], command.port) == (f"unix:{folder}/till.sock", None)
+        (tmp_path / "till.py").write_text(PROGRAM.replace('"done"', '"changed"'), "utf-8")
+        command.ready()
+        assert main(["call", address, "till.Till/Do", "--json"]) == 0
+        assert json.loads(capsys.readouterr().out) == {"text": "changed"}
+        assert main(["health", address]) == 0
+        monkeypatch.setenv("ORBIT_BIND", address)
+        assert main(["health"]) == 0
+
+
+@pytest.mark.slow
 def test_reload_serves_an_app_dir_once_its_missing_package_has_appeared(run, tmp_path):
     (tmp_path / "src").mkdir()
     (tmp_path / "till.py").rename(tmp_path / "src/till.py")
@@ -619,7 +638,11 @@ def test_reload_serves_an_app_dir_once_its_missing_package_has_appeared(run, tmp
         ("till", "is not MODULE:NAME"),
         ("till:Till -b 0.0.0.0", "--insecure"),
         ("till:Till -b localhost:80", "--grpc-port"),
-        ("till:Till -b unix:/run/till.sock", "not supported"),
+        ("till:Till -b unix-abstract:till", "write unix:PATH"),
+        ("till:Till -b unix://till.sock", "names no socket"),
+        ("till:Till -b unix:till.sock -p 50051", "leave out --grpc-port"),
+        ("till:Till -b unix:till.sock --socket-mode rw", "three octal digits"),
+        ("till:Till --socket-mode 660", "needs --bind unix:PATH"),
         ("till:Till --app-dir no_such_folder", "does not exist"),
         ("till:Till --origin https://shop.example", "needs --http-port"),
         ("till:Till --workers 0", "--workers"),

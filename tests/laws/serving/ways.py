@@ -41,8 +41,10 @@ def arguments_of(way, app, bind):
         pytest.skip(f"the way {way!r} needs the command line, which is not installed")
     if way == "workers" and sys.platform == "win32":
         pytest.skip("the tests end workers by signals, which Windows lacks")
-    options = ["--bind", bind, "--grpc-port=0", "--http-port=0", "--log-format=text", "--json"]
-    if bind != "127.0.0.1":
+    options = ["--bind", bind, "--http-port=0", "--log-format=text", "--json"]
+    if not bind.startswith("unix:"):
+        options.append("--grpc-port=0")
+    if bind != "127.0.0.1" and not bind.startswith("unix:"):
         options.append("--insecure")
     workers = ["--workers=2"] if way == "workers" else []
     return ["-m", "orbit_lite", "run", app, "--no-reflection", *options, *workers]

@@ -32,7 +32,7 @@ async def ready_until_sigterm(port):
 
 async def on_server(app, address):
     async with rpc.Server(app.services, **arguments_of(app)) as server:
-        await server.start(address, 0)
+        await server.start(address, None if address.startswith("unix:") else 0)
         await ready_until_sigterm(server.port)
         await server.drain(DRAIN_TIMEOUT)
 
@@ -41,8 +41,12 @@ async def on_grpclib(app, address):
     from grpclib.server import Server
 
     async with Server(app.services) as server:
-        await server.start(address, 0)
-        await ready_until_sigterm(server._server.sockets[0].getsockname()[1])
+        if address.startswith("unix:"):
+            await server.start(path=address.removeprefix("unix:"))
+            await ready_until_sigterm(None)
+        else:
+            await server.start(address, 0)
+            await ready_until_sigterm(server._server.sockets[0].getsockname()[1])
 
 
 async def on_uvicorn(app, address):
