@@ -57,6 +57,7 @@ nav:
       - Run a service in production: grpc/production.md
       - Ship your service: grpc/ship.md
       - Embed a server: grpc/embed.md
+      - A plug-in on a Unix socket: grpc/plugin.md
       - Load balancing and overload: grpc/balancing.md
       - Behind a proxy: grpc/proxy.md
       - Browsers, curl and HTTP/1.1: grpc/web.md

@@ -96,7 +96,10 @@ NEEDS = {
 }
 MARKS = {
     "django-tasks.md": [pytest.mark.django, needs.django_tasks],
+    "plugin.md": [pytest.mark.pypy, needs.unix_sockets],
 }
+#: Pages that run whole on PyPy, too, with the system's protoc in place of grpc_tools.
+WITH_ANY_PROTOC = {"plugin.md"}
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _OUTPUT = re.compile(r"\n\n```text output\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -141,6 +144,11 @@ def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
         reader.use_the_network_wheel()
     if page.parent == reader.root / "docs/examples/notes" or page.name == "grpc-service.md":
         pytest.importorskip("grpc_tools")  # all its blocks need generated code
+    libraries = NEEDS
+    if page.name in WITH_ANY_PROTOC:
+        if not find_spec("grpc_tools") and not which("protoc"):
+            pytest.skip("protoc is not installed")
+        libraries = {}
     text = page.read_text(encoding="utf-8")
     for part in sorted((*_BLOCK.finditer(text), *_EVENT.finditer(text)), key=re.Match.start):
         if part.re is _EVENT:
@@ -149,7 +157,7 @@ def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
         line = text.count("\n", 0, part.start()) + 1
         place = f"{page.relative_to(reader.root)}:{line}"
         language, name, code = part.groups()
-        if any(mark in code and find_spec(library) is None for mark, library in NEEDS.items()):
+        if any(mark in code and find_spec(library) is None for mark, library in libraries.items()):
             continue
         for library in re.findall(r"^(?:from|import) (django|grpc_health|httpx2|starlette)\b", code, re.MULTILINE):
             pytest.importorskip(library)  # the rest of the page builds on this block
