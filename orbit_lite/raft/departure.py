@@ -101,7 +101,6 @@ class Departure:
         hands_over = self._may_lead()
         is_follower = self._core.leader not in (None, self._core.node_id) or self._awaits_winner()
         if self._stopping is None and driver.is_running and (hands_over or is_follower):
-            driver.is_caught_up = driver.has_led_last or self._core.is_transfer_target  # it got the whole log
             if self._draining is not None:
                 self._draining.cancel()
             self._core._set_draining(True, driver.now())
@@ -152,6 +151,7 @@ class Departure:
     async def _end_work_and_hand_over(self) -> None:
         await self._driver.work_calls.end()
         await self._hand_over()
+        await self._driver.in_thread(lambda: None)  # the vote for the successor is answered once it is saved
 
     async def _hand_over(self) -> None:
         """Try once to let another voter lead. A leader that finds no successor leads on."""

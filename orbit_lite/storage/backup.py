@@ -31,7 +31,7 @@ from orbit_lite._base.files import replacing
 from orbit_lite._base.system.files import sync_directory
 from orbit_lite._base.text import moment
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, SerializationError
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry
+from orbit_lite.model import LiteCommand, LogEntry
 from orbit_lite.model.formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.raft import (
@@ -46,10 +46,10 @@ from orbit_lite.raft import (
     StoreFailed,
 )
 from orbit_lite.raft.machines import large_machines_in
-from orbit_lite.raft.members.removals import MAY_LAG
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
+from orbit_lite.storage.backup_end import ADVICE, committed_index, covered_index, last_index, proven_end
 from orbit_lite.storage.database import STATES
 from orbit_lite.storage.files import as_store_failure
 from orbit_lite.storage.raft_log import SqliteLogStore, create_store
@@ -60,17 +60,6 @@ IN_DATABASE = (
     "states, rows, scheduled calls and runs are in PostgreSQL, and NOT in this backup: they need a backup of the "
     "database"
 )
-
-_ADVICE: Final = (
-    "Back up the member that led last, if it has stopped cleanly. Otherwise back up a running member with "
-    "through=consensus.applied_index, after `await consensus.read()`, and start the cluster if it is down. "
-    "If no majority can run, call `orbit_lite.storage.describe(folder)` for each closed store, "
-    "take the one with the highest (last_term, last_index), and pass its last_index as through=. If you have "
-    "compared a majority of the voters, that backup has every acknowledged write. It may also have others"
-)
-
-#: Entries that are nobody's write. The nodes that stop last cannot commit their leases in the directory.
-_BOOKKEEPING: Final = frozenset({LiteKind.NOOP, LiteKind.CONFIG, LiteKind.DIRECTORY})
 
 _VERSION: Final = 1
 _MAGIC: Final = b"orbit-lite raft backup %d\n" % _VERSION
@@ -134,7 +123,8 @@ def export_snapshot(
     Args:
         through: The index of the last log entry to include. For a running member, pass its `applied_index` after
             `read`. The default is the last command in the log, if the store proves that it is committed, and that
-            no write is missing. That is so for a lone member, and usually after a clean stop.
+            no write is missing. That is so for a lone member, and usually after the clean stop of a member that
+            still had its majority.
         machines: The node's state machines. A `LargeStateMachine` keeps its state in its own file, which may already
             reflect entries after `through`. The backup then includes those entries too.
 
@@ -180,7 +170,7 @@ def plan_backup(
     states: States,
     machines: StateMachines,
     now_ms: int = 0,
-    advice: str = _ADVICE,
+    advice: str = ADVICE,
 ) -> tuple[BackupReport, list[LogEntry]]:
     """Decide what a backup will contain, and return its description and its log entries.
 
@@ -190,19 +180,19 @@ def plan_backup(
         states: The result of `states_for_backup`.
         now_ms: The Unix time in milliseconds to record in the backup of a running node. With 0, the time of the last
             log entry is recorded.
-        advice: What the user can do if the store does not prove where the backup must end.
+        advice: What the user can do if the store does not prove where the backup must end; see `proven_end`.
     """
     stored = store._load_between_writes() if isinstance(store, SqliteLogStore) else store.load()
     for name, needed in needed_states(store, stored.snapshot).items():
         there = states[name][0] if name in states else 0
         if there < needed:
             raise StoreFailed(f"state machine {name!r} lacks entries {there + 1} to {needed}: back up another node")
-    covered = 0 if stored.snapshot is None else stored.snapshot.index
-    last = max(covered, stored.entries[-1].index if stored.entries else 0)
-    end = max(covered, min(stored.hard_state.commit, last)) if through is None else through
+    covered = covered_index(stored)
+    last = last_index(stored)
+    end = committed_index(stored) if through is None else through
     end = max([end, *(index for index, _ in states.values())])
     if through is None:
-        end = _proven_end(store, stored, end, advice)
+        end = proven_end(stored, store.peers(), end, advice)
     if not max(covered, 1) <= end <= last:
         raise ConfigurationError(f"a backup through {end}: the store can give one through {max(covered, 1)}..{last}")
     entries = [entry for entry in stored.entries if covered < entry.index <= end]
@@ -212,31 +202,6 @@ def plan_backup(
     is_in_database = any(one._is_in_database(entries) for one in machines.values() if hasattr(one, "_is_in_database"))
     taken_ms = now_ms or max((entry.timestamp_ms for entry in stored.entries if entry.index <= end), default=0)
     return replace(report, taken_ms=taken_ms, is_in_database=is_in_database, _max_sessions=saved_limit(store)), entries
-
-
-def _proven_end(store: LogStore, stored: Stored, committed: int, advice: str) -> int:
-    """Return an end at which a backup neither loses nor invents a write. Raises ConfigurationError if there is none.
-
-    The saved commit index lags. So a later command may have been acknowledged, or another leader may have dropped it.
-
-    Args:
-        committed: The last entry that is known to be committed.
-    """
-    decided = [entry for entry in stored.entries if entry.index <= committed]
-    undecided = stored.entries[len(decided) :]
-    configurations = (latest_configuration(stored.snapshot, entries) for entries in (decided, stored.entries))
-    if all(known is not None and len(known.members) == 1 for known in configurations):  # nobody can overrule it
-        return undecided[-1].index if undecided else committed
-    if MAY_LAG in store.peers():
-        reason = "its member runs, has crashed, or was a follower that did not catch up at its stop"
-        raise ConfigurationError(f"the store may lack acknowledged writes: {reason}. {advice}")
-    kinds = {entry.command.kind for entry in undecided if isinstance(entry.command, LiteCommand)}
-    if kinds - _BOOKKEEPING:
-        raise ConfigurationError(
-            f"the store does not know whether its entries after {committed}, up to {undecided[-1].index}, are "
-            f"committed, so a backup could lose or invent a write. {advice}"
-        )
-    return committed
 
 
 def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: StateMachines) -> States:

@@ -14,6 +14,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, HardState, SnapshotMeta, Stored
 from orbit_lite.raft.members.removals import REMOVALS
 from orbit_lite.storage import contents, snapshots
+from orbit_lite.storage.backup_end import committed_index, why_no_backup
 from orbit_lite.storage.database import Database, exists, lock_folder, read_only
 from orbit_lite.storage.files import Lock, as_store_failure
 from orbit_lite.storage.refounding import last_term, latest_configuration
@@ -33,6 +34,7 @@ class StoreReport:
         configuration: The latest membership in the log, committed or not.
         peers: The store id of each known peer.
         file_bytes: The size of each file, by name.
+        why_no_backup: Why `export_snapshot` refuses the store without `through`, or "" if it does not.
     """
 
     store_id: str
@@ -46,6 +48,7 @@ class StoreReport:
     configuration: Configuration | None
     peers: Mapping[NodeId, str]
     file_bytes: Mapping[str, int]
+    why_no_backup: str = ""
 
     @property
     def undecided(self) -> range:
@@ -80,6 +83,7 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
         configuration=latest_configuration(stored.snapshot, stored.entries),
         peers={node_id: store for node_id, store in state.peers.items() if node_id.namespace != REMOVALS},
         file_bytes=sizes,
+        why_no_backup=why_no_backup(stored, state.peers, committed_index(stored)),
     )
 
 

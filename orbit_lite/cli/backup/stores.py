@@ -81,6 +81,8 @@ def _document(report: StoreReport, folder: Path) -> Json:
         "last_index": report.last_index,
         "last_term": report.last_term,
         "undecided": span(report.undecided),
+        "gives_backup": not report.why_no_backup,
+        "why_no_backup": report.why_no_backup or None,
         "snapshot": None
         if snapshot is None
         else {"index": snapshot.index, "term": snapshot.term, "bytes": snapshot.size},
@@ -104,6 +106,7 @@ def _print(report: StoreReport, folder: Path) -> None:
         ("log", f"{log}, known to be committed up to {state.commit}"),
         ("last", f"entry {report.last_index} of term {report.last_term}" if report.last_index else "nothing"),
         ("snapshot", f"up to {snapshot.index}, {snapshot.size} bytes" if snapshot else "none"),
+        ("backup", f"no, {report.why_no_backup}" if report.why_no_backup else "yes"),
     ]
     if report.incoming is not None:
         meta, received = report.incoming

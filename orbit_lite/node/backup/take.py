@@ -54,10 +54,11 @@ from orbit_proto.orbit import lite
 _PREPARATION, _TRANSFER = 3600.0, 86_400.0
 
 _ADVICE = (
-    "Back up the node that led last, if it has stopped cleanly. Otherwise back up a running node, and start the "
-    "cluster if it is down. If no majority can run, add --all for the node with the newest log: the line `last` of "
-    "`orbit-lite raft inspect` has the highest term, and then the highest entry. "
-    "If you have compared a majority of the voters, that backup has every acknowledged write. It may also have others"
+    "Back up a running node. If the cluster is down, run `orbit-lite raft inspect --data-dir DIR` for each voter: "
+    "{voters}. Take the one whose line `last` has the highest term, and then the highest entry, usually the node that "
+    "led last; this store has entry {index} of term {term}. If that one is refused too, add --all for the node with "
+    "the newest log. If you have compared a majority of the voters, that backup has every acknowledged write. It may "
+    "also have others"
 )
 
 

@@ -28,3 +28,18 @@ def insistence(raft: RaftState, voter: NodeId) -> Outgoing | None:
     if leadership is None or leadership.has_lease or leadership.transfer is not None:
         return None
     return Outgoing(voter, TimeoutNowRequest(raft.term + 1, raft.node_id))
+
+
+def has_no_successor(raft: RaftState, now: float) -> bool:
+    """Return whether this node leads, and the others cannot have elected a successor by `now`.
+
+    They wait for the shortest election timeout after the last heartbeat, unless the leader has asked one to take over.
+    The hand-over of a draining leader does not count, because its stop has begun with the drain.
+    """
+    leadership = raft.leadership
+    if leadership is None:
+        return False
+    if not leadership.voters:
+        return True
+    is_confirmed = now - leadership.rounds.began < raft.config.election_timeout_min
+    return is_confirmed and (leadership.has_lease or raft.is_draining)

@@ -387,6 +387,34 @@ async def test_a_survivor_goes_on_with_its_usual_settings_and_its_clients(comman
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("order", ["abc", "bca"], ids=["leader first", "leader last"])
+async def test_of_three_nodes_only_the_one_that_stops_without_a_majority_gives_no_backup(command, order):
+    async with AsyncExitStack() as stack:
+        nodes = {"a": await stack.enter_async_context(founder("a", failover_timeout=10))}
+        for name in "bc":
+            joiner = node(name, node_id=name, join=[await nodes["a"].invite()], failover_timeout=10)
+            nodes[name] = await stack.enter_async_context(joiner)
+        while any(len(one.consensus.core.configuration.voters) < 3 for one in nodes.values()):
+            await asyncio.sleep(0.02)
+        await nodes["a"].actor(Account, "ann").credit(7)
+        first, second, last = order
+        for name in (first, second):
+            await nodes[name].consensus.read()
+            await nodes[name].stop()
+        while nodes[last].consensus.get_leader() is not None:
+            await asyncio.sleep(0.02)
+
+    assert "lost its majority" in (await command("backup", "backup", "--data-dir", last, status=1)).err
+    for folder in order:
+        inspected = await command("raft", "inspect", "--data-dir", folder, "--json")
+        assert inspected.document["gives_backup"] == (folder != last)
+    for folder, options in ((second, ()), (last, ("--all",))):
+        await command("backup", f"{folder}.backup", "--data-dir", folder, *options)
+        await command("restore", f"{folder}.backup", "--data-dir", f"new-{folder}")
+        assert '"cents":7' in (await command("actors", "export", "--data-dir", f"new-{folder}")).out
+
+
+@pytest.mark.slow
 async def test_several_founders_begin_with_the_same_backup_and_keys(command, reserve_port):
     async with founder() as old:
         await old.actor(Account, "ann").credit(7)

@@ -62,6 +62,7 @@ def test_inspect_shows_which_entries_may_be_uncommitted(orbit: Orbit, data_dir: 
         "term      3, vote for (default:n2)",
         "log       1..5, known to be committed up to 3",
         "last      entry 5 of term 3",
+        "backup    yes",
     ):
         assert line in told.out.splitlines()
     assert content(data_dir) == before
@@ -105,6 +106,12 @@ def test_a_backup_fails_if_it_could_lose_or_invent_a_write(orbit: Orbit, data_di
     assert told.status != 0
     assert "the node that led last" in told.err
     assert "--all for the node with the newest log" in told.err
+    assert "(default:n1), (default:n2), (default:n3)" in told.err
+    assert "this store has entry 6 of term 3" in told.err
+    inspected = orbit("raft", "inspect", "--data-dir", data_dir, "--json").document
+    assert not inspected["gives_backup"]
+    assert inspected["why_no_backup"] in told.err
+    assert f"backup    no, {inspected['why_no_backup']}" in orbit("raft", "inspect", "--data-dir", data_dir).out
     assert not (tmp_path / "backup").exists()
     assert orbit(*arguments, "--all", "--json").document["through"] == 6
 

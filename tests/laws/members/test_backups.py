@@ -1,15 +1,17 @@
 """A backup has every acknowledged write and no other, or it raises.
 
-For a stopped member, these are the writes up to its stop. After a clean stop in a quiet cluster, the backup succeeds.
+For a stopped member, these are the writes up to its stop. After a clean stop in a quiet cluster, the backup succeeds
+unless the member had lost its majority. `describe` foretells the outcome, and the refusal's advice loses no write.
 """
 
 import asyncio
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
+from itertools import permutations
 
 import pytest
 
 from orbit_lite import ConfigurationError, NodeId, RaftConsensus
-from orbit_lite.raft import Configuration, Member, ProposalLost
+from orbit_lite.raft import Configuration, Member, ProposalLost, RaftConfig, TransferFailed
 from orbit_lite.rpc import Unavailable
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, describe, export_snapshot, import_snapshot
 from orbit_lite.testing.clock import virtual_time
@@ -35,11 +37,13 @@ def new_store(request, tmp_path):
 
 
 @asynccontextmanager
-async def cluster(new_store, keys="abc"):
+async def cluster(new_store, keys="abc", config=None):
     """Yield the network and the members, with the leader first, just after the last write's acknowledgement."""
     network, names = MemoryNetwork(), [NodeId(key) for key in keys]
     async with AsyncExitStack() as cleanup:
-        nodes = [RaftConsensus(name, names, store=new_store(name.key), machines={"tally": Tally()}) for name in names]
+        nodes = [
+            RaftConsensus(name, names, config, store=new_store(name.key), machines={"tally": Tally()}) for name in names
+        ]
         for node in nodes:
             await network.start(await cleanup.enter_async_context(node))
         await nodes[0].read()
@@ -104,15 +108,127 @@ async def test_a_follower_that_has_missed_a_write_gives_no_backup(new_store, tmp
         assert await writes_in(follower.store, tmp_path, through=follower.core.last_index) == WRITES
 
 
+@pytest.mark.parametrize("check_quorum", [True, False])
+@pytest.mark.parametrize("seconds", [0, 10])
+@pytest.mark.parametrize("keys", ["abc", "abcde"])
 @virtual_time
-async def test_the_member_that_led_last_gives_a_backup_long_after_the_others_have_stopped(new_store, tmp_path):
-    async with cluster(new_store) as (_, [leader, *followers]):
-        for follower in followers:
-            await follower.stop()
+async def test_a_cut_off_leader_gives_no_backup(new_store, tmp_path, keys, seconds, check_quorum):
+    """It may not have stepped down yet, and in a cluster of five it still has a follower."""
+    async with cluster(new_store, keys, RaftConfig(check_quorum=check_quorum)) as (network, nodes):
+        await asyncio.sleep(1)
+        minority = nodes[: len(nodes) // 2]
+        network.isolate(*(node.node_id for node in minority))
+        await nodes[-1].propose("tally", b"")
+        await asyncio.sleep(seconds)
+        for node in minority:
+            async with asyncio.timeout(0.5):
+                await node.stop()
+
+            with pytest.raises(ConfigurationError, match=r"lost its majority.*\(default:a\), \(default:b\)"):
+                await writes_in(node.store, tmp_path)
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["leader", "successor"])
+@pytest.mark.parametrize("delay", [0.0005, 0.0015, 0.0025, 0.0035, 0.0045])
+@virtual_time
+async def test_a_member_that_is_cut_off_during_a_transfer_loses_no_write(tmp_path, place, delay):
+    async with cluster(lambda _: MemoryLogStore()) as (network, nodes):
+        await asyncio.sleep(1)
+        transfer = asyncio.ensure_future(nodes[0].transfer_leadership(nodes[1].node_id))
+        await asyncio.sleep(delay)
+        network.isolate(nodes[place].node_id)
+        await nodes[2].propose("tally", b"")
+        await nodes[place].stop()
+        await asyncio.gather(transfer, return_exceptions=True)
+
+        with pytest.raises(ConfigurationError, match="may lack acknowledged writes"):
+            await writes_in(nodes[place].store, tmp_path)
+
+
+@pytest.mark.parametrize("keys", ["ab", "abc"])
+@virtual_time
+async def test_a_leader_that_has_removed_itself_gives_no_backup(new_store, tmp_path, keys):
+    async with cluster(new_store, keys) as (_, [leader, other, *_]):
+        await leader.remember_peer(other.node_id, other.store.store_id)  # as a transport with gRPC does
+        await leader.remove_node(leader.node_id)
+        await other.propose("tally", b"")
+        await leader.stop()
+
+        with pytest.raises(ConfigurationError, match="may lack acknowledged writes"):
+            await writes_in(leader.store, tmp_path)
+
+
+@virtual_time
+async def test_the_only_voter_gives_a_backup_long_after_its_learner_has_stopped(new_store, tmp_path):
+    async with cluster(new_store, "a") as (network, [voter]):
+        async with RaftConsensus(NodeId("b"), [], store=new_store("b"), machines={"tally": Tally()}, join=True) as node:
+            await network.start(node)
+            await voter.add_node(node.node_id, learner=True)
         await asyncio.sleep(10)
+        await voter.stop()
+
+        assert await writes_in(voter.store, tmp_path) == WRITES
+
+
+@virtual_time
+async def test_a_leader_whose_transfer_has_failed_gives_a_backup_if_its_majority_answers_at_its_stop(tmp_path):
+    async with cluster(lambda _: MemoryLogStore()) as (network, [leader, target, _]):
+        await asyncio.sleep(1)
+        asyncio.get_running_loop().call_later(2.5 * network.delay, network.isolate, target.node_id)
+        with pytest.raises(TransferFailed):
+            await leader.transfer_leadership(target.node_id)
+        assert not leader.core.leadership.has_lease
         await leader.stop()
 
         assert await writes_in(leader.store, tmp_path) == WRITES
+
+
+async def check_stopped_cluster(folder, keys, writes):
+    """Check that `describe` foretells each store's backup, and that the advised store has all writes.
+
+    Return the number of stores that give a backup by default.
+    """
+    reports = {key: describe(folder / key) for key in keys}
+    for key, report in reports.items():
+        with SqliteLogStore.open(folder / key) as store:
+            if report.why_no_backup:
+                with pytest.raises(ConfigurationError, match=r"highest \(last_term, last_index\)") as raised:
+                    export_snapshot(store, folder / "backup")
+                assert report.why_no_backup in raised.value.message
+                assert f"has ({report.last_term}, {report.last_index})" in raised.value.message
+            else:
+                export_snapshot(store, folder / "backup")
+    newest = max(reports, key=lambda key: (reports[key].last_term, reports[key].last_index))
+    through = reports[newest].last_index if reports[newest].why_no_backup else None
+    with SqliteLogStore.open(folder / newest) as store:
+        assert await writes_in(store, folder, through=through) == writes
+    return sum(not report.why_no_backup for report in reports.values())
+
+
+@pytest.mark.parametrize("order", [(0, 1, 2), (1, 0, 2), (1, 2, 0)], ids=str)
+@virtual_time
+async def test_in_a_slow_teardown_only_the_last_member_gives_no_backup(tmp_path, order):
+    with ExitStack() as stores:
+        async with cluster(lambda key: stores.enter_context(SqliteLogStore.open(tmp_path / key))) as (_, nodes):
+            first, second, last = (nodes[place] for place in order)
+            await first.stop()
+            await last.propose("tally", b"")
+            await asyncio.sleep(10)
+            await second.stop()
+            await asyncio.sleep(10)
+
+    assert await check_stopped_cluster(tmp_path, "abc", WRITES + 1) == 2
+    assert "lost its majority" in describe(tmp_path / last.node_id.key).why_no_backup
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+@virtual_time
+async def test_a_cluster_that_stops_at_once_gives_a_backup(tmp_path, order):
+    with ExitStack() as stores:
+        async with cluster(lambda key: stores.enter_context(SqliteLogStore.open(tmp_path / key))) as (_, nodes):
+            await asyncio.gather(*(nodes[place].stop() for place in order))
+
+    assert await check_stopped_cluster(tmp_path, "abc", WRITES) >= 1
 
 
 @pytest.mark.parametrize("end", ["runs", "stops", "crashes"])
@@ -152,15 +268,9 @@ async def test_after_a_whole_clusters_crash_the_advised_store_has_every_write_an
             await successor.propose("tally", b"", timeout=30)
             for node in nodes:
                 await network.stop(node)
-                with pytest.raises(ConfigurationError, match=r"highest \(last_term, last_index\)"):
-                    export_snapshot(node.store, tmp_path / "backup")
 
-    reports = {key: describe(tmp_path / key) for key in "abc"}
-    newest = max(reports, key=lambda key: (reports[key].last_term, reports[key].last_index))
-
-    assert reports[deposed.node_id.key].last_index > reports[newest].last_index
-    with SqliteLogStore.open(tmp_path / newest) as store:
-        assert await writes_in(store, tmp_path, through=reports[newest].last_index) == WRITES + 1
+    assert describe(tmp_path / deposed.node_id.key).last_index > describe(tmp_path / successor.node_id.key).last_index
+    assert await check_stopped_cluster(tmp_path, "abc", WRITES + 1) == 0
 
 
 @pytest.mark.parametrize("follower", [1, 2])
