@@ -54,6 +54,9 @@ class ReflectionClient:
     async def pool_for(self, *symbols: str) -> DescriptorPool:
         """Return a pool with the files that declare the symbols, and all files that these import.
 
+        An imported file that the server lacks is left out, and listed in the pool's `missing`. If you then need one of
+        its types, the pool's error names the file.
+
         The pool also gets the files that extend its messages, except for custom options. If the server fails to send
         these, a warning is logged.
 
@@ -67,6 +70,9 @@ class ReflectionClient:
         files = _Collector()
         deadline = asyncio.get_running_loop().time() + self._timeout
         await self._talk(partial(files.add_symbols, symbols))
+        while files.wanted():
+            with suppress(NotFound):  # some servers end the stream at each file that they lack
+                await self._talk_once(files.add_imports, deadline - asyncio.get_running_loop().time())
         if files.extendable():
             try:  # on a stream of its own, which a server without support for extensions may end
                 await self._talk_once(files.add_extensions, deadline - asyncio.get_running_loop().time())
@@ -111,7 +117,10 @@ class _Collector:
     async def add_symbols(self, symbols: tuple[str, ...], ask: _Ask) -> None:
         for symbol in symbols:
             self._add(await ask("file_containing_symbol", symbol.removeprefix("/").replace("/", ".")))
-        await self._add_imports(ask)
+
+    def wanted(self) -> list[str]:
+        """Return the imported files that are missing, and for which the server has not been asked."""
+        return [name for name in self.pool.missing if name not in self._asked_files]
 
     def extendable(self) -> list[str]:
         """Return the messages that allow extensions, and about which the server has not been asked."""
@@ -134,18 +143,14 @@ class _Collector:
                     if all(extension.number != number for extension in known):
                         self._check_limits()
                         self._add(await ask("file_containing_extension", (message, number)))
-                        await self._add_imports(ask)
+                        await self.add_imports(ask)
 
-    async def _add_imports(self, ask: _Ask) -> None:
-        while wanted := [name for name in self.pool.missing if name not in self._asked_files]:
+    async def add_imports(self, ask: _Ask) -> None:
+        while wanted := self.wanted():
             for name in wanted:
                 self._check_limits()
                 self._asked_files.add(name)
-                try:
-                    self._add(await ask("file_by_filename", name))
-                except NotFound:
-                    if not name.startswith("google/protobuf/"):  # the pool knows these without their files
-                        raise
+                self._add(await ask("file_by_filename", name))
 
     def _check_limits(self) -> None:
         if len(self.pool.files) >= MOST_FILES or self._size > MOST_BYTES:
@@ -158,7 +163,10 @@ class _Collector:
 
 
 async def _ask(call: Any, proto: Any, question: str, value: Any) -> Any:
-    """Send one question on a reflection stream, and return the content of its answer. Raises the server's error."""
+    """Send one question on a reflection stream, and return the content of its answer. Raises the server's error.
+
+    For the name of a file that the server lacks, the answer has no files.
+    """
     if question == "file_containing_extension":
         value = proto.ExtensionRequest(*value)
     await call.send_message(proto.ServerReflectionRequest(**{question: value}))
@@ -168,6 +176,8 @@ async def _ask(call: Any, proto: Any, question: str, value: Any) -> Any:
     kind, content = betterproto.which_one_of(response, "message_response")
     answer: Any = content
     if kind == "error_response":
+        if question == "file_by_filename" and answer.error_code == Status.NOT_FOUND:
+            return proto.FileDescriptorResponse()
         known = answer.error_code in set(Status) - {Status.OK}
         raise rpc_error(Status(answer.error_code) if known else Status.UNKNOWN, answer.error_message)
     if kind != _ANSWERS.get(question, "file_descriptor_response"):

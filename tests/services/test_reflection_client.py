@@ -110,7 +110,7 @@ async def test_answers_that_make_no_sense_or_no_end_are_serialization_errors(
         await client.pool_for("x.Y")
 
 
-async def test_a_server_may_lack_well_known_files_but_no_others(connect: Any) -> None:
+async def test_a_server_may_lack_imported_files(connect: Any) -> None:
     def answer(kind: str, value: str) -> v1.ServerReflectionResponse:
         if kind == "file_containing_symbol":
             imports = ["google/protobuf/any.proto"] + (["gone.proto"] if value == "Bad" else [])
@@ -119,8 +119,7 @@ async def test_a_server_may_lack_well_known_files_but_no_others(connect: Any) ->
 
     server = Scripted(answer)
     client = ReflectionClient(await connect(server))
-    with pytest.raises(NotFound, match=r"no gone\.proto"):
-        await client.pool_for("Bad")
+    assert (await client.pool_for("Bad")).missing == ("google/protobuf/any.proto", "gone.proto")
     pool = await client.pool_for("Good")
     assert server.has_ended_well, "else the server counts a call that was cancelled"
     assert pool.missing == ("google/protobuf/any.proto",)

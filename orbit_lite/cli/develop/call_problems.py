@@ -21,6 +21,7 @@ UNDESCRIBED_HINT = (
     "A program that calls reflection_services must pass that file's content as descriptors: see docs/grpc/embed.md"
 )
 _NO_REFLECTION_HINT = "the server has no reflection: pass --descriptors with its generated package's descriptors.binpb"
+_MISSING_FILE_HINT = "pass --descriptors with that file in it, such as the output of protoc --include_imports -o"
 _TLS_HINT = (
     "TLS failed: --roots names the server's CA, and --certificate and --key name a client's certificate. "
     "--authority names the host in the server's certificate. Write http:// if the server has no TLS"
@@ -34,6 +35,7 @@ _LATE_TLS_FAILURE = re.compile(r"\[SSL: |host name mismatch")
 
 def problem_of(error: OrbitError) -> Problem:
     """Return what the user sees of an error. Its hint names only options of the running command."""
+    from orbit_lite.codec.references import IN_MISSING_FILE
     from orbit_lite.rpc.client.dial import _WEB_ADVICE
 
     # In TLS 1.3, a server refuses a client's certificate after the handshake, and only the text tells of that alert.
@@ -45,6 +47,8 @@ def problem_of(error: OrbitError) -> Problem:
         return Problem.of(ConnectError(f"{reason}it may serve gRPC-Web", peer=error.peer), hint=WEB_HINT)
     if error.code is Status.UNIMPLEMENTED and (error.method or "").startswith("/grpc.reflection."):
         return Problem.of(error, hint=_NO_REFLECTION_HINT)
+    if IN_MISSING_FILE in error.message:
+        return Problem.of(error, hint=_MISSING_FILE_HINT)
     if error.code in (Status.UNAUTHENTICATED, Status.PERMISSION_DENIED):
         return Problem.of(error, hint=_REFUSAL_HINT)
     problem = Problem.of_any_server(error)

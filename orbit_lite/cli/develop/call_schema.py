@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.json import to_json
+from orbit_lite.codec.references import check_not_missing
 from orbit_lite.errors import IoError, OrbitError, ParseError, Status, quote
 
 if TYPE_CHECKING:
@@ -78,7 +79,18 @@ class ReflectedSchema:
                 with suppress(OrbitError):
                     if set(symbols) <= set(await self.list_services()):
                         raise UndescribedError(error) from None
+                await self._check_not_missing(symbols)
             raise
+
+    async def _check_not_missing(self, symbols: Sequence[str]) -> None:
+        """Raise SymbolNotFound if the server's services take one of these types from a file that it lacks."""
+        try:
+            pool = await self._reflection.pool_for(*await self.list_services())
+        except OrbitError:
+            return
+        for symbol in symbols:
+            if pool.find(symbol) is None:
+                check_not_missing(pool, symbol)
 
 
 Schema = FileSchema | ReflectedSchema
