@@ -11,7 +11,6 @@ from typing import Final
 
 from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.actors.runs.states import RunState
-from orbit_lite.actors.turns.argument_digests import OTHER_ARGUMENTS
 
 _UNKNOWN_UPGRADE: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
 _RETRYING_STEP: Final = "the step"
@@ -19,7 +18,7 @@ _ADDED_STEP: Final = " is new, and would run after the steps that follow it"
 
 #: A method step has this in its error if an earlier attempt has made one of its calls with other arguments.
 MIGHT_REPEAT: Final = "with other arguments, so this call might repeat it"
-_REPEATED_CALL: Final = ("IdempotencyKeyReused", OTHER_ARGUMENTS, MIGHT_REPEAT)
+_REPEATED_CALL: Final = ("IdempotencyKeyReused", "has called it with other arguments before", MIGHT_REPEAT)
 #: Follows the advice to deploy other code. A change of another package than the actor's own wakes no run.
 RESUME_ADVICE: Final = (
     "If a run stays paused, as after a change of only an installed package, use `orbit-lite workflows resume`"
