@@ -16,7 +16,7 @@ from uuid import uuid4
 
 import pytest
 
-from orbit_lite import ActorContext, Indexed, actor, blocking, read_only, step_key, workflow
+from orbit_lite import ActorContext, Indexed, Jobs, actor, blocking, in_subprocess, read_only, step_key, workflow
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.node.testing.scenarios.run import ScenarioSimulation
 from orbit_lite.testing import SimulatedCluster, simulate
@@ -332,6 +332,40 @@ def test_mistakes_in_its_use_are_refused():
     ):
         with pytest.raises(ConfigurationError, match=words):
             mistake()
+
+
+mail = Jobs("mail")
+
+
+@mail.job
+def send_letter() -> None:
+    pass
+
+
+def launch_a_letter(endpoint: str) -> str:
+    os.environ["ORBIT_ENDPOINT"] = endpoint  # only in the worker
+    try:
+        send_letter.launch_sync()
+    except OrbitError as error:
+        return str(error)
+    return "launched"
+
+
+@actor("Office")
+class Office:
+    async def work(self, endpoint: str) -> str:
+        return await in_subprocess(launch_a_letter)(endpoint)
+
+
+@pytest.mark.slow
+def test_a_worker_does_not_launch_its_jobs_in_the_real_cluster_of_the_environment(monkeypatch, reserve_port, request):
+    async def ask(cluster):
+        cluster.register(Office)
+        answer = await cluster.actor(Office, "a").work(f"http://127.0.0.1:{reserve_port()}")
+        assert "cannot reach a node in memory" in answer
+
+    monkeypatch.syspath_prepend(request.config.rootpath)
+    play(ask, 0)
 
 
 WRONG = """

@@ -69,7 +69,9 @@ class _Node(Member):
     def _prepare(self) -> None:
         super()._prepare()
         system = self.wiring.hosting.actors
-        self.threads = system._shared.threads = SteppedThreads(system.config, self.process)
+        self.threads = SteppedThreads(system.config, self.process)
+        self.threads.node_address = system._shared.threads.node_address
+        system._shared.threads = self.threads
 
     @property
     def is_busy(self) -> bool:
