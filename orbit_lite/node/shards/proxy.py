@@ -48,6 +48,8 @@ class Proxy:
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
         #: Returns whether the node is the only member, so that no other node can take its actors without notice.
         self.is_alone: Callable[[], bool] = lambda: False
+        #: Returns whether the node can serve no calls, so that callers should ask another one.
+        self.is_cut_off: Callable[[], bool] = lambda: False
         #: Tells the shards the present members.
         self.tell_members: Callable[[], None] = lambda: None
         #: The node's database, if it has one.
@@ -165,6 +167,7 @@ class Proxy:
     def _tell_state(self) -> None:
         lease = min(self._directory.lease_ends + self._clock_offset, self._ticked + self._silence)
         self._tell_change("set_lease", _UNTIL_REVOKED if lease > -math.inf and self.is_alone() else lease)
+        self._tell_change("set_cut_off", self.is_cut_off())
         self._tell_change("set_index", self._records.index)
         if self.database is not None:
             self._tell_change("set_last_outage", round(self.database.last_outage, 1))

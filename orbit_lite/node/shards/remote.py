@@ -33,6 +33,8 @@ class RemoteDirectory:
     def __init__(self, node_id: NodeId, link: Link) -> None:
         #: Monotonic time until which this shard may run its actors.
         self.lease_ends = -math.inf
+        #: Whether the node can serve no calls, so that callers should ask another one.
+        self.is_cut_off = False
         self._node_id = node_id
         self._link = link
         self._permit = 0
@@ -43,12 +45,17 @@ class RemoteDirectory:
         self._news = asyncio.Event()
         self._awaited: dict[str, str | None] = {}  # by type
         link.serve(self.set_lease, self.grant, self.revoke, self.set_home, self.set_members, self.set_awaited)
+        link.serve(self.set_cut_off)
 
     # ------------------------------------------------------------ what shard 0 tells
 
     def set_lease(self, ends: float) -> None:
         """Allow this shard to run actors until this time of the monotonic clock."""
         self.lease_ends = ends
+
+    def set_cut_off(self, is_cut_off: bool) -> None:
+        """Record whether the node has lost its lease, and reaches no other member that could serve its calls."""
+        self.is_cut_off = is_cut_off
 
     def grant(self, reference: AddressableReference, epoch: int) -> None:
         """Allow this shard to run the actor under this epoch."""

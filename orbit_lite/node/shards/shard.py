@@ -134,6 +134,7 @@ class Shard:
             protection=protection,
             count=len(plan.sockets),
             has_directory=plan.has_directory,
+            is_cut_off=lambda: self._directory.is_cut_off,
             system=ShardActors,
         )
         hosting.ports.extend(plan.ports)

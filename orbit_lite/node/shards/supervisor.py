@@ -218,6 +218,7 @@ class Supervisor:
         cast(NodeActors, hosting.actors).others = self
         self._batcher = hosting.actors._workflows.engine.batcher
         self._database = hosting.actors._shared.database
+        self._is_cut_off = hosting.actors._ownership.is_cut_off
         self._membership = hosting.routes.membership
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
@@ -263,6 +264,7 @@ class Supervisor:
         proxy = Proxy(self._ids[index], len(self._ids), self._directory, self._records, silence=lease * _SILENCE)
         proxy.tell_members = lambda: self._tell_members([view.node for view in self._directory.members()])
         proxy.is_alone = self._is_alone
+        proxy.is_cut_off = self._is_cut_off
         proxy.database = self._database
         return Slot(index, (unix, tcp), proxy, carry=self._carry, set_up=self._set_up, patience=lease)
 

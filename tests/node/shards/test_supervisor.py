@@ -50,6 +50,7 @@ from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient
 from orbit_lite.services.connection.stream import InvocationStream
 from orbit_lite.telemetry.families import HELP
+from orbit_proto.orbit import lite
 from tests import needs
 
 pytestmark = needs.unix_sockets
@@ -454,6 +455,30 @@ async def test_the_shards_of_a_lone_node_need_no_word_from_shard_0_until_another
         await node.consensus.add_node(NodeId("b"), learner=True)
         with pytest.raises(OrbitError):
             await node.actor(Probe, key(Probe, 1), timeout=0.2).bump()
+
+
+@pytest.mark.slow
+async def test_each_shard_of_a_node_that_is_cut_off_says_so_and_gives_calls_back(tmp_path: Path) -> None:
+    async def is_cut_off(channel: Channel) -> bool:
+        return (await lite.ShardsStub(channel).describe(lite.DescribeShardRequest())).is_cut_off
+
+    async with (
+        cluster(tmp_path, failover_timeout=4) as (a, b),
+        sharded("c", data_dir=tmp_path / "c", join=[a.url], actors=[], shards=1, failover_timeout=4) as c,
+    ):
+        await until(lambda: len(b.consensus.core.configuration.voters) == 3)
+        [port] = read_ports(b.info.capabilities.tags)
+        async with Channel("127.0.0.1", b.port) as first, Channel("127.0.0.1", port) as second:
+            assert await b.actor(Probe, key(Probe, 1, "b")).bump() == 1
+            assert not await is_cut_off(second)
+            await asyncio.gather(a.stop(), c.stop())
+            while not await is_cut_off(first):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+            await b.supervisor.command("report")  # the node's state precedes each message to a shard
+            assert await is_cut_off(second)
+            call = write_call(AddressableReference.of("Probe", key(Probe, 1, skip=1)), "bump", "[]", "call-1")
+            with pytest.raises(LeaseExpired):
+                await lite.ActorsStub(second).invoke(call, timeout=3600)
 
 
 async def test_a_shard_stops_its_actors_by_its_own_clock_while_shard_0_is_frozen(tmp_path: Path) -> None:
