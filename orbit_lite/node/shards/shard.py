@@ -16,19 +16,21 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, cast
 
 from orbit_lite import __version__
 from orbit_lite._base.runtime.outcomes import gather
 from orbit_lite._base.system.signals import HANG_UP, TERMINATE, handling
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors.calls.deploys import Deploys
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
 from orbit_lite.model.shards import node_of
 from orbit_lite.node.admin.stalls.watchdog import Watchdog
 from orbit_lite.node.admin.status.diagnosis import send_stall
 from orbit_lite.node.cluster.replicated import GRACE
-from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
+from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection, may_be_served_elsewhere
 from orbit_lite.node.part import Part
 from orbit_lite.node.parts import Parts
 from orbit_lite.node.process import process_samples
@@ -140,6 +142,8 @@ class Shard:
         hosting.ports.extend(plan.ports)
         hosting.routes.sockets = plan.sockets
         actors = self._actors = cast(ShardActors, hosting.actors)
+        deploys = cast(Deploys, actors._shared.deploys)
+        deploys.is_served_elsewhere = partial(may_be_served_elsewhere, node_id, self._directory)
         if plan.has_database:
             actors._shared.database = RemoteDatabase(link)
         actors.transactions.locks.on_first_lock = self._records.watch

@@ -204,6 +204,8 @@ class ColdCalls:
         is_plain = not start.waits and _PLAIN_OPTIONS.issuperset(start.placement or ())
         if not is_plain or call.attempt not in (Attempt.FIRST, Attempt.KEYED):
             return None
+        if self._shared.deploys is not None:
+            await self._shared.deploys.check(actor_type.name)  # the layout precedes each state of its class
         record = await self._records.peek(call.reference)
         if record is None or record.epoch != UNCLAIMED:
             return None

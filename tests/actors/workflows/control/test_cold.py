@@ -18,6 +18,7 @@ from orbit_lite.actors.queues.batcher import Batcher
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.errors import (
     AddressableNotFound,
+    ClusterError,
     CommitRefused,
     InvocationFailed,
     OverloadedError,
@@ -339,3 +340,29 @@ def test_a_caller_with_own_runs_may_send_the_largest_arguments_and_no_huge_ones(
     largest = json.dumps(["é" * (LARGEST_RUN_VALUE // 2 - 2)], ensure_ascii=False)
     named = with_launcher(InvocationRequest(JOB, "run$start", json.dumps(["id", largest])), "ann")
     assert json.loads(named.arguments) == [["id", "ann"], largest]
+
+
+@pytest.mark.parametrize("has_saved_actor", [False, True])
+@virtual_time
+async def test_a_launch_saves_no_state_before_the_layout_of_its_class(has_saved_actor):
+    @dataclass
+    class Total:
+        total: int = 0
+
+    @actor("Counting")
+    class Renamed(Work):
+        state: Total
+
+    async with MemoryNode(actors=[Job, Counting]) as node:
+        if has_saved_actor:
+            await node.actor(Counting, "a").add()
+            await node.restart(actors=[Job, Renamed])
+            await fill(node)
+            with pytest.raises(ClusterError, match=r"removes `state\.value`"):
+                await node.launch(node.actor(Renamed, "b").run, "b")
+        else:
+            await fill(node)
+            await node.launch(node.actor(Counting, "a").run, "a")
+            await node.restart(actors=[Job, Renamed])
+            with pytest.raises(ClusterError, match=r"removes `state\.value`"):
+                await node.launch(node.actor(Renamed, "a").run, "b")
