@@ -12,7 +12,12 @@ import re
 from dataclasses import replace
 from hashlib import sha256
 
-from orbit_lite.actors.values.arguments import parse_run_arguments, render_arguments, split_stamps
+from orbit_lite.actors.values.arguments import (
+    parse_run_arguments,
+    render_arguments,
+    split_stamps,
+    without_unknown_fields,
+)
 from orbit_lite.actors.values.changes.stamps import BLANK
 from orbit_lite.model import InvocationRequest
 from orbit_lite.model.records import is_scheduled
@@ -32,11 +37,12 @@ def keyed_id(key: str, method: str, arguments: str) -> str:
 
 
 def call_digest(method: str, arguments: str | bytes) -> str:
-    """Return a hash of a call's method name and JSON arguments.
+    """Return a hash of a call's method name and JSON arguments, without the unknown fields of messages.
 
     If a call has an idempotency key, its id ends with this hash; see `keyed_id`.
     """
-    return _digest(json.dumps([method, json.loads(arguments)], sort_keys=True))
+    text = arguments if isinstance(arguments, str) else arguments.decode()
+    return _digest(json.dumps([method, json.loads(without_unknown_fields(text))], sort_keys=True))
 
 
 def origin_of(call_id: str) -> str:

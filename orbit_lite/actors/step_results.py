@@ -10,7 +10,8 @@ import math
 from typing import Any, Final
 
 from orbit_lite._base.new_types import DICTS
-from orbit_lite.actors.model.json_values import as_builtin, parse_result, render_json
+from orbit_lite.actors.model.json_values import as_builtin, json_copy, parse_result, render_json
+from orbit_lite.actors.model.unknown_fields import has_unknown
 from orbit_lite.actors.values.arguments import MAX_DEPTH
 from orbit_lite.actors.values.base import RESULT, Run, refused
 from orbit_lite.actors.values.forms import Form
@@ -37,6 +38,8 @@ def write_step_result(value: object, form: Form | None, name: str) -> str:
     else:
         if not note_of(written):
             return text
+    if has_unknown(written):  # the second line has them, so the first need not hide them
+        text = write_json(json_copy(written, name))
     return f"{text}\n{write_json(detach(written))}"
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.model.limits import DEEPEST_VALUE, MOST_INTEGER_BITS
+from orbit_lite.actors.model.unknown_fields import copy_note, hide_unknown, reveal_unknown
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model.json import kind_of, parse_strictly, write_json
 from orbit_lite.model.messages import Json, JsonText
@@ -28,7 +29,10 @@ def parse_result(text: JsonText, *, peer: str | None = None, method: str | None 
     Raises SerializationError if the text is not JSON. That error says that the call may have run nevertheless.
     """
     try:
-        value: Json = parse_strictly(text)
+        whole = text if isinstance(text, str) else text.decode()
+        value: Json = parse_strictly(whole)
+        if "\t" in whole:
+            value = reveal_unknown(value, whole)
     except (ValueError, RecursionError) as error:
         problem = f"the result cannot be read: {shown_start(text)!r} is not JSON: {describe_problem(error)}"
         raise SerializationError(problem, executed=Executed.MAYBE, peer=peer, method=method) from error
@@ -36,7 +40,7 @@ def parse_result(text: JsonText, *, peer: str | None = None, method: str | None 
 
 
 def render_json(value: object, name: str) -> str:
-    """Return a value as JSON text.
+    """Return a value as JSON text, which hides the unknown fields of its messages for `parse_result`.
 
     Raises:
         SerializationError: The value is not a JSON value. The message begins with `name`.
@@ -44,7 +48,10 @@ def render_json(value: object, name: str) -> str:
     if type(value) is int and LOW < value < HIGH:
         return repr(value)
     texts = simple_texts((value,))
-    return write_json(json_copy(value, name)) if texts is None else texts[0]
+    if texts is not None:
+        return texts[0]
+    copy = json_copy(value, name)
+    return write_json(copy) if type(copy) is dict or type(copy) is list else hide_unknown(copy, write_json(copy))
 
 
 def simple_texts(values: Sequence[object]) -> list[str] | None:
@@ -70,7 +77,8 @@ def simple_texts(values: Sequence[object]) -> list[str] | None:
 def json_copy(value: object, name: str, depth: int = DEEPEST_VALUE) -> Json:
     """Check that a value is JSON, and return a deep copy of it. Tuples become lists, and frozendicts dicts.
 
-    With the copy, a call within one node delivers the same value as a call that is serialized for another node.
+    With the copy, a call within one node delivers the same value as a call that is serialized for another node. So of
+    all notes, it keeps only the unknown fields of messages.
 
     Raises:
         SerializationError: The value is not JSON. The message begins with `name`.
@@ -93,7 +101,8 @@ def json_copy(value: object, name: str, depth: int = DEEPEST_VALUE) -> Json:
     if depth <= 0:
         raise SerializationError(f"{name}: nested more than {DEEPEST_VALUE} levels deep, or within itself")
     if isinstance(value, (list, tuple)):  # PyPy builds a union in Python code
-        return [item if type(item) is str and item.isascii() else json_copy(item, name, depth - 1) for item in value]
+        items = [item if type(item) is str and item.isascii() else json_copy(item, name, depth - 1) for item in value]
+        return items if type(value) is list else copy_note(value, items)
     if isinstance(value, DICTS):
         copy: dict[str, Json] = {}
         for key, item in value.items():
@@ -104,7 +113,7 @@ def json_copy(value: object, name: str, depth: int = DEEPEST_VALUE) -> Json:
                 raise SerializationError(f"{name}: names in a JSON object are text, not {type(key).__name__}")
             _check_text(key, name)
             copy[str.__str__(key)] = json_copy(item, name, depth - 1)
-        return copy
+        return copy if type(value) is dict else copy_note(value, copy)
     builtin = as_builtin(value)
     if type(builtin) in SCALARS:
         return json_copy(builtin, name)

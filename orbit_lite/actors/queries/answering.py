@@ -10,10 +10,11 @@ from typing import Any
 from orbit_lite._base.background import Tasks
 from orbit_lite.actors.indexes.fields import WAIT_SHARE, Indexes
 from orbit_lite.actors.indexes.filler import ActorKeys, Filler
+from orbit_lite.actors.model.unknown_fields import hide_unknown
 from orbit_lite.actors.queries.paging import Orders
 from orbit_lite.actors.queries.query import Asked, Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite.actors.queries.search import InDoubt, PageSearch
-from orbit_lite.actors.state import show_state
+from orbit_lite.actors.state import noted_fields, show_state
 from orbit_lite.actors.values.record import UPGRADES
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -210,4 +211,6 @@ def _as_json(indexes: Indexes, saved: SavedActor) -> Match:
     fields = parse_strictly(text or "null") if states.upgrades else None
     if isinstance(fields, dict):
         text = write_json({name: value for name, value in fields.items() if name != UPGRADES})
+    if states.form.has_messages and not problem:
+        text = hide_unknown(noted_fields(record, states), text)
     return Match(saved.actor, text.encode(), problem)

@@ -28,8 +28,9 @@ from orbit_lite.actors.model.json_values import (
     simple_texts,
 )
 from orbit_lite.actors.model.limits import DEEPEST_VALUE, LONGEST_RUN_REQUEST
+from orbit_lite.actors.model.unknown_fields import INSIDE, UNKNOWN_FIELDS, has_unknown
 from orbit_lite.actors.values.base import ARGUMENT, Run
-from orbit_lite.actors.values.notes import attach, detach, note_of, noted
+from orbit_lite.actors.values.notes import attach, detach, note_of, noted, parts_of
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model.json import parse_strictly, write_json
@@ -250,6 +251,22 @@ def split_stamps(text: str) -> tuple[str, list[str]]:
     if keywords:
         args = [*args[: -len(keywords)], keywords]
     return with_stamps(args, [""] * len(args)), stamps if any(stamps) else []
+
+
+def without_unknown_fields(text: str) -> str:
+    """Return the text that arguments would have if their messages had no unknown fields, which no digest covers."""
+    if f'{{\\"{UNKNOWN_FIELDS}\\":' not in text:
+        return text
+    args = parse_arguments(text)
+    if not has_unknown(args):  # only a string has that word
+        return text
+    for arg in args:
+        annotated = [part for _, part in parts_of(arg, skip_plain=True) if note_of(part)]
+        for part in annotated:
+            part.orbit_note = {name: item for name, item in note_of(part).items() if name != UNKNOWN_FIELDS}
+        if note_of(arg) == {INSIDE: True} and not any(map(note_of, annotated[1:])):
+            annotated[0].orbit_note = {}
+    return render_named(args, names_of(args))
 
 
 def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
+from orbit_lite.actors.model.unknown_fields import NotedDict, NotedList
 from orbit_lite.actors.values.base import Run
 from orbit_lite.model.json import write_json
 
@@ -24,14 +25,6 @@ class _Text(str):  # noqa: SLOT000  # a subclass of str can have no slot for the
     pass
 
 
-class _List(list[Any]):
-    pass
-
-
-class _Dict(dict[str, Any]):
-    pass
-
-
 class _Int(int):
     pass
 
@@ -40,7 +33,7 @@ class _Float(float):
     pass
 
 
-_NOTED: dict[type, type] = {int: _Int, float: _Float, str: _Text, list: _List, dict: _Dict}
+_NOTED: dict[type, type] = {int: _Int, float: _Float, str: _Text, list: NotedList, dict: NotedDict}
 
 
 def noted(value: Any, note: _Note, run: Run) -> Any:

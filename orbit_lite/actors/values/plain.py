@@ -13,9 +13,10 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin
 
 from orbit_lite._base.annotations import resolve
+from orbit_lite.actors.model.unknown_fields import has_unknown
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json
-from orbit_lite.model.json import kind_of
+from orbit_lite.model.json import kind_of, parse_strictly, write_json
 
 _SCALARS: dict[object, frozenset[type]] = {
     None: frozenset({NoneType}),
@@ -75,9 +76,11 @@ class Plain:
 
     def check(self, value: Any) -> Any:
         """Return the value if it fits the annotation, or else raise Misfit."""
-        if not self.fits(value):
-            raise Misfit(f"must be {self.name}, not {shown(value)}")
-        return value
+        if self.fits(value):
+            return value
+        if has_unknown(value):  # it was sent as a message, and is taken as plain JSON
+            return self.check(parse_strictly(write_json(value)))
+        raise Misfit(f"must be {self.name}, not {shown(value)}")
 
 
 @dataclass(frozen=True, eq=False)

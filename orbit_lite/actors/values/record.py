@@ -18,6 +18,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from orbit_lite.actors.model.unknown_fields import reveal_unknown, with_unknown_of
 from orbit_lite.actors.values.base import Run, placed
 from orbit_lite.actors.values.notes import attach, detach, parts_of, place_of
 from orbit_lite.actors.values.plain import Misfit, shown
@@ -109,6 +110,8 @@ def unpack(data: bytes, run: Run) -> tuple[dict[str, Any], int]:
         if data.startswith(_ANNOTATED):
             header, _ = json.JSONDecoder().raw_decode(data.decode(), len(_START))
             fields, run.is_verbatim = attach(fields, header["notes"], run), header["verbatim"]
+        elif b"\t" in data:  # a query's match
+            fields = reveal_unknown(fields, data.decode())
     except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
         raise Misfit(f"is damaged: {error}") from error
     return fields, upgrades
@@ -134,7 +137,9 @@ def upgraded(fields: dict[str, Any], upgrade: Upgrade, names: Collection[str]) -
     # `lambda fields: fields.pop("address")` returns a part of the fields by chance, `fields["inner"]` on purpose.
     is_part = any(result is part for part in parts) or any(result is part for _, part in parts_of(fields))
     if isinstance(result, Mapping):
-        return fields if is_part and len(result.keys() & names) <= len(fields.keys() & names) else dict(result)
+        if is_part and len(result.keys() & names) <= len(fields.keys() & names):
+            return fields
+        return with_unknown_of(result if is_part else fields, dict(result))
     if is_part or isinstance(result, str | int | float | list):
         return fields
     raise Misfit(f"cannot be read: its upgrade {name} must change the fields or return a dict, not {shown(result)}")

@@ -25,7 +25,7 @@ from orbit_lite.actors.step_keys import is_lasting_key
 from orbit_lite.actors.turns.declared import Misuse
 from orbit_lite.actors.turns.scope import current_scope
 from orbit_lite.actors.turns.writers import current_turn
-from orbit_lite.actors.values.arguments import split_stamps
+from orbit_lite.actors.values.arguments import split_stamps, without_unknown_fields
 from orbit_lite.actors.values.changes.stamps import BLANK
 from orbit_lite.actors.values.methods import Method
 from orbit_lite.actors.workflows.actions import Action, RunRequest
@@ -73,7 +73,7 @@ def start_id(call_id: str, method: str, run_id: str | None, arguments: str) -> s
         method: the workflow's name.
         arguments: the run's arguments, as JSON.
     """
-    arguments, _ = split_stamps(arguments)
+    arguments = without_unknown_fields(split_stamps(arguments)[0])
     prefix, _, _ = call_id.partition(":")
     return f"{prefix}:" + call_digest(f"{method}$start", f"[{json.dumps(run_id)},{arguments}]")
 

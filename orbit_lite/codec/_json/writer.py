@@ -58,7 +58,10 @@ class Writer:
 
     Attributes:
         adds_members: whether `finish` may add to the fields that are set.
+        decoded: the decoded copy with which `write` has started again. While it is None, no field was unknown.
     """
+
+    decoded: betterproto.Message | None = None
 
     def __init__(
         self, defaults: bool, types: Types, *, extensions: bool = False, plain_masks: bool = False, checks: bool = True
@@ -79,7 +82,8 @@ class Writer:
             )
         try:
             cls, body = class_and_bytes(message)
-            return writer.message(cls, _decoded(cls, body), MAX_DEPTH)
+            self.decoded = _decoded(cls, body)
+            return writer.message(cls, self.decoded, MAX_DEPTH)
         except ValueError as error:
             raise located("$", error) from error.__cause__
         except RecursionError as error:

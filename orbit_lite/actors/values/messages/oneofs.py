@@ -24,7 +24,8 @@ from orbit_lite.codec.wire import LEN, split_fields, tag_of, varint
 _VALUE_OF_ENTRY = tag_of(2, LEN)
 
 
-def _two_members(cls: Any, kept: FieldPlan, lost: FieldPlan) -> str:
+def two_members(cls: Any, kept: FieldPlan, lost: FieldPlan) -> str:
+    """Return the warning that one member of a oneof displaces another."""
     return (
         f"has two members of the oneof {cls.__name__}.{kept.oneof}, so `{kept.name}` displaces `{lost.name}`: "
         "to keep both, take one out of the oneof"
@@ -49,7 +50,7 @@ def with_single_members(cls: Any, value: dict[str, Any], run: Run, *, is_datacla
         if run.use is STATE and not is_dataclass and names[0] != kept and names[0] == fields[names[0]].json_name:
             filled.append(names[0])  # both forms spell it alike, so a node may have set the member to its default
         if filled:
-            doubt = _two_members(cls, fields[kept], fields[filled[0]])
+            doubt = two_members(cls, fields[kept], fields[filled[0]])
             if run.is_for_work:
                 raise Misfit(doubt)
             if doubt not in run.doubts:
@@ -101,7 +102,7 @@ def with_first_members(cls: Any, data: bytes) -> bytes:
         number, wire_type = divmod(tag, 8)
         field = fields.get(number)
         if field is not None and field.oneof and first.setdefault(field.oneof, field) is not field:
-            on_doubt.get()(_two_members(cls, first[field.oneof], field))
+            on_doubt.get()(two_members(cls, first[field.oneof], field))
         elif field is not None and field.kind == "message" and wire_type == LEN:
             inside = _entry_with_first_members if field.label is Label.MAP else with_first_members
             kept.append(_delimited(tag, inside(field.cls, body)))

@@ -14,6 +14,13 @@ from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json
 
 
+def new_writer() -> Writer:
+    """Return a writer of the JSON that actors send and save."""
+    # No extensions: a node without their module would refuse their names. They travel as unknown fields instead.
+    # Release 0.14.0 refuses the mask `*` as well. Actors send and save such a mask in a form of its own.
+    return Writer(False, known_class, plain_masks=True)
+
+
 class ProtobufCodec:
     """Converts betterproto messages to and from canonical JSON and the binary form."""
 
@@ -25,9 +32,7 @@ class ProtobufCodec:
         """Return the message as JSON. Raises SerializationError."""
         if not isinstance(message, betterproto.Message):
             raise SerializationError(f"{type(message).__name__} is not a protobuf message")
-        # No extensions: a node of an earlier release, or without their module, would refuse the call or stored value.
-        # Release 0.14.0 refuses the mask `*` as well. Actors send and save such a mask in a form of its own.
-        value: Json = Writer(False, known_class, plain_masks=True).write(message)
+        value: Json = new_writer().write(message)
         return value
 
     def from_json(self, cls: Any, value: Json) -> Any:

@@ -8,17 +8,15 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator
 from copy import deepcopy
 from functools import partial
 from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.actors.values.base import STATE, Run
+from orbit_lite.actors.values.base import RESULT, STATE, Run
 from orbit_lite.actors.values.changes.unknown import keep, with_unknown
-from orbit_lite.actors.values.fields import is_message
-from orbit_lite.actors.values.messages.protobuf import ProtobufCodec
+from orbit_lite.actors.values.messages.protobuf import ProtobufCodec, new_writer
 from orbit_lite.actors.values.messages.renames import note_unknown
 from orbit_lite.actors.values.messages.schema import (
     class_in_any,
@@ -26,10 +24,14 @@ from orbit_lite.actors.values.messages.schema import (
     is_well_known,
     load_exactly,
     map_items,
+    sub_messages,
+    visit,
 )
+from orbit_lite.actors.values.messages.unknown_bytes import note_unknown_bytes
 from orbit_lite.codec._json.messages import JsonError
 from orbit_lite.codec._json.tables import origin_of
-from orbit_lite.codec.plan import FieldPlan, Label, is_sent, plan_of, raw_state
+from orbit_lite.codec.plan import plan_of, raw_state
+from orbit_lite.errors import SerializationError
 
 _CODEC = ProtobufCodec()
 #: The members of the literal form, for each class that has such a form.
@@ -37,14 +39,17 @@ _LITERAL = {pb.Any: {"typeUrl", "value"}, pb.FieldMask: {"paths"}}
 
 
 def dump_message(message: Any, run: Run) -> Any:
-    """Return a message as JSON, with the unknown fields that `run` has kept. Raises SerializationError."""
+    """Return a message as JSON, with its unknown fields and those that `run` has kept. Raises SerializationError."""
+    writer = new_writer()
     try:
-        written = _CODEC.to_json(message)
+        written = writer.write(message)
     except JsonError:
         rest = deepcopy(message)
         _clear_literal_parts(rest)
         written = visit(message, _CODEC.to_json(rest), lambda part, value: _literal_form(part) or value)
-    return visit(message, written, partial(_restore_unknown, run)) if run.unknown else written
+    if run.unknown:
+        written = visit(message, written, partial(_restore_unknown, run))
+    return written if writer.decoded is None else note_unknown_bytes(writer.decoded, written, run)
 
 
 def load_message(cls: type, value: Any, run: Run) -> Any:
@@ -57,28 +62,12 @@ def load_message(cls: type, value: Any, run: Run) -> Any:
     return message
 
 
-def _sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | None, Any]]:
-    """Yield each message in a field, after its index or its key in JSON. A single message has None there."""
-    value: Any = raw_state(message).get(field.name)
-    if field.kind != "message" or is_well_known(type(message)) or not is_sent(field, value):
-        return
-    if field.label is Label.REPEATED:
-        yield from enumerate(value)
-    elif field.label is Label.MAP:
-        yield from ((key if isinstance(key, str) else str(key).lower(), item) for key, item in value.items())
-    else:
-        yield None, value
-
-
-def visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
-    """Replace the JSON of each sub-message in place by `replace(sub_message, json)`. Return the same for `message`."""
-    cls: Any = type(message)
-    fields = fields_by_name(cls) if is_message(cls) else {}  # the detail of an error only stands in for a message
-    for name in fields.keys() & value.keys() if isinstance(value, dict) else ():
-        for key, part in _sub_messages(message, fields[name]):
-            holder, place = (value, name) if key is None else (value[name], key)
-            holder[place] = visit(part, holder[place], replace)
-    return replace(message, value)
+def without_unknown_bytes(message: Any) -> Any:
+    """Return a copy of a message without the unknown fields of its bytes, or the message itself if it has no JSON."""
+    try:
+        return load_message(type(message), dump_message(message, Run(RESULT)), Run(RESULT))
+    except SerializationError:
+        return message
 
 
 # ---------------------------------------------------------------- reading
@@ -169,7 +158,7 @@ def _clear_literal_parts(message: Any) -> None:
         raw_state(message).clear()
         raw_state(message).update(plan.new()[1])
     for field in plan.fields:
-        for _, part in _sub_messages(message, field):
+        for _, part in sub_messages(message, field):
             _clear_literal_parts(part)
 
 

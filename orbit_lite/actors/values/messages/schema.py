@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any
 
+from orbit_lite.actors.values.fields import is_message
 from orbit_lite.actors.values.messages.protobuf import ProtobufCodec
 from orbit_lite.codec._json.messages import known_class
 from orbit_lite.codec._json.tables import WELL_KNOWN, origin_of
-from orbit_lite.codec.plan import FieldPlan, Label, json_name, plan_of
+from orbit_lite.codec.plan import FieldPlan, Label, is_sent, json_name, plan_of, raw_state
 
 _CODEC = ProtobufCodec()
 _WELL_KNOWN = frozenset(WELL_KNOWN.values())
@@ -69,3 +70,27 @@ def is_saved_default(field: FieldPlan, item: Any) -> bool:
     cls: Any = field.cls
     parts = {part.name: part for part in plan_of(cls).fields}
     return all(is_saved_default(parts[name], inner) if name in parts else not inner for name, inner in item.items())
+
+
+def sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | None, Any]]:
+    """Yield each message in a field, after its index or its key in JSON. A single message has None there."""
+    value: Any = raw_state(message).get(field.name)
+    if field.kind != "message" or is_well_known(type(message)) or not is_sent(field, value):
+        return
+    if field.label is Label.REPEATED:
+        yield from enumerate(value)
+    elif field.label is Label.MAP:
+        yield from ((key if isinstance(key, str) else str(key).lower(), item) for key, item in value.items())
+    else:
+        yield None, value
+
+
+def visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
+    """Replace the JSON of each sub-message in place by `replace(sub_message, json)`. Return the same for `message`."""
+    cls: Any = type(message)
+    fields = fields_by_name(cls) if is_message(cls) else {}  # the detail of an error only stands in for a message
+    for name in fields.keys() & value.keys() if isinstance(value, dict) else ():
+        for key, part in sub_messages(message, fields[name]):
+            holder, place = (value, name) if key is None else (value[name], key)
+            holder[place] = visit(part, holder[place], replace)
+    return replace(message, value)

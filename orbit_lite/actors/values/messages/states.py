@@ -13,8 +13,8 @@ from typing import Any
 
 from orbit_lite.actors.values.base import RESULT, Run
 from orbit_lite.actors.values.messages.oneofs import has_oneofs, with_first_members
-from orbit_lite.actors.values.messages.protobuf_json import load_message, visit
-from orbit_lite.actors.values.messages.schema import fields_by_name
+from orbit_lite.actors.values.messages.protobuf_json import load_message
+from orbit_lite.actors.values.messages.schema import fields_by_name, visit
 from orbit_lite.actors.values.messages.upgrades import decoded_fields, restore_unknown
 from orbit_lite.actors.values.record import Upgrade, upgraded
 from orbit_lite.codec.binary import decode, encode
@@ -34,7 +34,10 @@ class MessageStates:
 
     def encode(self, message: Any, upgrades: int) -> bytes:
         """Return the record of a message that has had this many upgrades."""
-        return self.header(upgrades) + encode(message)
+        data = encode(message)
+        if not upgrades and message._unknown_fields and data.startswith((_UPGRADES_TAG, b"{")):
+            return _UPGRADES_TAG + bytes(4) + data  # or a caller's unknown field would pass for a count, or for JSON
+        return self.header(upgrades) + data
 
     def header(self, upgrades: int) -> bytes:
         """Return the bytes that record a number of upgrades. They are the whole record of an empty message."""

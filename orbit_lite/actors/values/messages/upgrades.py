@@ -8,10 +8,11 @@ from typing import Any
 
 from betterproto.casing import safe_snake_case
 
+from orbit_lite.actors.model.unknown_fields import with_unknown_of
 from orbit_lite.actors.values.base import STATE, Run
-from orbit_lite.actors.values.messages.protobuf_json import dump_message, visit
+from orbit_lite.actors.values.messages.protobuf_json import dump_message
 from orbit_lite.actors.values.messages.renames import renamed_field, with_todays_names
-from orbit_lite.actors.values.messages.schema import fields_by_name, is_well_known, map_items
+from orbit_lite.actors.values.messages.schema import fields_by_name, is_well_known, map_items, visit
 from orbit_lite.codec.plan import FieldPlan, Label, raw_state
 from orbit_lite.codec.scalars import SCALARS
 
@@ -131,7 +132,7 @@ def fields_for_upgrades(cls: Any, value: Any, kind: type[Fields] = Fields) -> An
             fields[name] = _Digits(item) if type(item) is str and item.removeprefix("-").isdecimal() else item
         else:
             fields[name] = map_items(field, item, partial(_plain_item, field, kind))
-    return fields
+    return with_unknown_of(value, fields)
 
 
 def _plain_item(field: FieldPlan, kind: type[Fields], item: Any) -> Any:

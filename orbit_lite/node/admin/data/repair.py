@@ -10,6 +10,7 @@ from typing import Any
 
 from orbit_lite.actors.definition import check_names
 from orbit_lite.actors.layouts import LAYOUTS, without_latest
+from orbit_lite.actors.model.unknown_fields import with_unknown_of
 from orbit_lite.actors.state import BadState, StateCodec, StateType, show_state
 from orbit_lite.actors.store.prepared import committed_state
 from orbit_lite.actors.values.base import ARGUMENT, STATE, Run, refused
@@ -167,8 +168,9 @@ def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) 
     """
     form, message = states.form, states.message
     if message is not None:
-        saved = {} if record is None else message.without(form.dump(states.load(record), Run(STATE)), given)
-        return states.dump(form.load(saved | given, Run(ARGUMENT)))
+        saved = {} if record is None else form.dump(states.load(record), Run(STATE))
+        edited = with_unknown_of(saved, message.without(saved, given) | given)
+        return states.dump(form.load(edited, Run(ARGUMENT)))
     given, upgrades, old = dict(given), len(states.upgrades), StateCodec(states)
     if given.pop(UPGRADES, upgrades) != upgrades:
         raise ParseError(f"leave out {UPGRADES}, and give the fields as today's class has them")

@@ -2,7 +2,8 @@
 
 The digest is the same in every process, and on every Python. It covers
 
-- the fields of records that differ from a constant default, so that a class may gain a field;
+- the fields of records that differ from a constant default, so that a class may gain a field; but no field that a
+  run has saved as an unknown field of a message;
 - ranges, paths, template strings, sentinels, the names of classes, and the actors of proxies;
 - a function's name, the arguments of a `partial`, a method's object, and a nested function's variables and defaults;
 - the plain values and collections inside all these.
@@ -160,10 +161,11 @@ class _Walk:
             ignored = frozenset() if self._with_generated else layout.generated
             if layout.is_message and not self._with_empty:
                 from orbit_lite.actors.values.messages.reads import stored_by_reads  # noqa: PLC0415  # it loads betterproto
+                from orbit_lite.actors.values.messages.unknown_bytes import fields_known_later  # noqa: PLC0415
 
                 empty = stored_by_reads(value)
                 self.has_met_empty |= bool(empty)
-                ignored |= empty
+                ignored |= empty | fields_known_later(value)
             return _open_record(value, layout, ignored)
         cls = type(value)
         for base in _SEQUENCES:
