@@ -27,6 +27,8 @@ from tests.simulators.actors.customers import Customers
 SHELF = AddressableReference.of("Shelf", "main")
 
 _SHOPS = ("north", "south", "west")
+#: The shop whose till counts the tickets of the others.
+_TICKETS = "tickets"
 _SHOPPERS = 3
 #: Seconds that a shopper waits for an answer.
 _PATIENCE = 4.0
@@ -99,6 +101,10 @@ class Shop:
         if isinstance(error, Exception | asyncio.CancelledError):
             raise error
 
+    async def draw_ticket(self) -> int:
+        """Return a number that no other call gets."""
+        return await self.context.actor(Shop, _TICKETS).add(1)
+
     async def decline(self) -> None:
         raise NetworkError(_DECLINED, retryable=True)
 
@@ -118,10 +124,18 @@ class Shoppers:
             customers.process.spawn(self._work())
 
     async def _work(self) -> None:
-        errands = (self._check_out, self._pay, self._audit, self._decline, self._reuse_id, self._enlist)
+        errands = (
+            self._check_out,
+            self._pay,
+            self._audit,
+            self._decline,
+            self._reuse_id,
+            self._enlist,
+            self._share_key,
+        )
         while not self._customers.is_closing:
             await asyncio.sleep(self._random.expovariate(1 / 0.2))
-            [errand] = self._random.choices(errands, (4, 4, 1, 1, 2, 1))
+            [errand] = self._random.choices(errands, (4, 4, 1, 1, 2, 1, 2))
             with suppress(OrbitError):
                 await errand(*self._random.sample(_SHOPS, 2))
         self._customers.at_work -= 1
@@ -173,6 +187,19 @@ class Shoppers:
             _report(self._world, "refusal", f"a true repeat was refused: {error}")
         await use(True)
         _report(self._world, "refusal", f"other work under the used id {id} has succeeded")
+
+    async def _share_key(self, one: str, other: str) -> None:
+        """Use one idempotency key at two shops, and repeat the first call."""
+        key = f"request-{next(self._numbers)}"
+
+        async def draw(name: str) -> int:
+            return cast(int, await self._at_a_node(lambda member: _shop(member, name, key).draw_ticket()))
+
+        ticket = await draw(one)
+        if await draw(other) == ticket:
+            _report(self._world, "own keys", f"{one} and {other} have both drawn the ticket {ticket} under {key}")
+        if (again := await draw(one)) != ticket:
+            _report(self._world, "once", f"{one} has drawn the tickets {ticket} and {again} under {key}")
 
     async def _enlist(self, one: str, other: str) -> None:
         async def buy(member: Member) -> None:
