@@ -111,6 +111,10 @@ class NodeInfo:
         return self.capabilities.tags.get("zone")
 
 
+#: The `NodeView.last_error` of a member that has fallen silent, and has not stopped by itself.
+LEASE_ENDED = "its lease has ended"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeView:
     """A member of the cluster, as one node sees it.

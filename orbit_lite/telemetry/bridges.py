@@ -28,6 +28,7 @@ _PATIENCE = 5.0
 #: OpenTelemetry names that contain dots, by label.
 _ATTRIBUTES = {
     "error_type": "error.type",
+    "exception_type": "exception.type",
     "network_peer_address": "network.peer.address",
     "rpc_method": "rpc.method",
     "rpc_status_code": "rpc.status_code",

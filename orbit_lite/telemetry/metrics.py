@@ -250,7 +250,12 @@ class MethodStats:
         self.replies = Histogram(SIZES)
 
     def failed(self, kind: str, seconds: float) -> None:
-        """Count a failed call and its duration. `kind` names the error, such as `UNAVAILABLE` or `ORB-1307`."""
+        """Count a failed call and its duration.
+
+        Args:
+            kind: names the error, such as `UNAVAILABLE` or `ORB-1307`. The class of an exception that has caused it may
+                follow after a blank, and becomes the label `exception_type`.
+        """
         durations = self.failures.get(kind)
         if durations is None:
             if len(self.failures) >= _KINDS:
@@ -320,8 +325,10 @@ class CallStats:
             duration = f"{prefix}_call_duration_seconds"
             if stats.latency.count:
                 yield Sample(duration, stats.latency, {**own, status: "OK"} if status else own)
-            for kind, durations in sorted(stats.failures.items()):
-                yield Sample(duration, durations, {**own, **({status: kind} if status else {}), "error_type": kind})
+            for failure, durations in sorted(stats.failures.items()):
+                kind, _, exception = failure.partition(" ")
+                failed = {**own, **({status: kind} if status else {}), "error_type": kind}
+                yield Sample(duration, durations, {**failed, "exception_type": exception} if exception else failed)
             for what, sizes in (("request", stats.requests), ("response", stats.replies)):
                 if sizes.count:
                     yield Sample(f"{prefix}_{what}_size_bytes", sizes, own)

@@ -127,4 +127,11 @@ def failure_kind(error: BaseException, *, is_away: bool = False) -> str:
     """
     if is_away and not isinstance(error, NetworkError):
         return ""
+    if type(error) is InvocationFailed and error.__cause__ is not None:
+        return raised_kind(error.__cause__)
     return getattr(error, "orb_code", type(error).__name__)
+
+
+def raised_kind(raised: BaseException) -> str:
+    """Return the name under which the metrics count an exception of a method or a workflow; see `MethodStats`."""
+    return f"{InvocationFailed.orb_code} {type(raised).__name__}"

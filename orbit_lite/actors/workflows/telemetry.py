@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
+from orbit_lite.actors.calls.failures import failure_kind
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.runs.states import ENDED, RunState
 from orbit_lite.errors import InvocationFailed
@@ -40,7 +41,7 @@ class _Timer:
         if error is None:
             self._stats.latency.record(time.perf_counter() - self._began)
         else:
-            self._stats.failed(getattr(error, "orb_code", type(error).__name__), time.perf_counter() - self._began)
+            self._stats.failed(failure_kind(error), time.perf_counter() - self._began)
 
 
 @contextmanager
@@ -67,14 +68,18 @@ class Telemetry:
         self._runs = CallStats()
         self._attempts = CallStats()  # by workflow: the names of steps may hold data
 
-    def run_changed(self, reference: AddressableReference, run: RunRow) -> None:
-        """Count that a run has started, paused or ended. For a pause or an end, also emit the run's span."""
+    def run_changed(self, reference: AddressableReference, run: RunRow, failure: str = "") -> None:
+        """Count that a run has started, paused or ended. For a pause or an end, also emit the run's span.
+
+        Args:
+            failure: the `raised_kind` of the exception that has failed the run, if its code has raised one.
+        """
         name = f"{reference.addressable_type}.{run.method}"
         self._changes[name, run.status] += 1
         if run.status in ENDED:
             seconds = max(0, run.ended - (run.retried or run.created)) / 1000  # the clock may have been set back
             if run.status is RunState.FAILED:
-                self._runs.method(name).failed(InvocationFailed.orb_code, seconds)
+                self._runs.method(name).failed(failure or InvocationFailed.orb_code, seconds)
             else:
                 self._runs.method(name).latency.record(seconds)
         if run.status != "running" and (trace := self._trace_of(reference, run)) is not None:

@@ -114,11 +114,15 @@ def _charts(load: dict[str, list[float | None]]) -> list[Text]:
     from rich.text import Text
 
     calls, median, slow = (load[name][-1] for name in ("calls", "median", "slow"))
-    latency = "no calls" if median is None or slow is None else f"{median:.1f} ms median, {slow:.1f} ms slowest 1 %"
+    latency = "no calls" if median is None or slow is None else f"{_ms(median)} ms median, {_ms(slow)} ms slowest 1 %"
     return [
         Text.assemble(("calls a second  ", "dim"), (bars(load["calls"][-_CHART:]), "blue"), f"  {calls or 0:,}"),
         Text.assemble(("latency         ", "dim"), (bars(load["median"][-_CHART:]), "blue"), f"  {latency}"),
     ]
+
+
+def _ms(milliseconds: float) -> str:
+    return f"{milliseconds:.3f}" if milliseconds < 1 else f"{milliseconds:.1f}"
 
 
 def bars(values: Sequence[float | None]) -> str:
@@ -162,7 +166,7 @@ def _methods(methods: Sequence[dict[str, Any]]) -> Table:
             Text.assemble(method["method"], (f" ({launches:,} launched)" if launches else "", "dim")),
             f"{method['calls']:,}",
             Text(f"{method['errors']:,}", "red" if method["errors"] else "dim"),
-            *(f"{method[name]:.1f}" if method["calls"] else "–" for name in ("median", "slow")),
+            *(_ms(method[name]) if method["calls"] else "–" for name in ("median", "slow")),
             Text(method["problem"]),
         )
     return table

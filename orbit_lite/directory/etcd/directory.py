@@ -26,6 +26,7 @@ from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, Ove
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.formats import MEMBERSHIP_TAG
+from orbit_lite.model.nodes import LEASE_ENDED
 from orbit_lite.telemetry import Sample
 
 _log = logging.getLogger("orbit_lite.directory")
@@ -164,7 +165,7 @@ class EtcdDirectory:
                 node=member.info,
                 reachable=False,
                 last_seen=now - since,
-                last_error="" if member.info.status is NodeStatus.STOPPED else "its lease has ended",
+                last_error="" if member.info.status is NodeStatus.STOPPED else LEASE_ENDED,
             )
             for member, since in self._view.departed.values()
         ]

@@ -43,6 +43,7 @@ from orbit_lite.directory.replicated.leases import (
     Renew,
     Testify,
     held_by,
+    is_expiry,
     is_suspected,
     length_of,
     plain,
@@ -65,6 +66,7 @@ from orbit_lite.errors import (
     TimeoutError,
 )
 from orbit_lite.model import AddressableReference, LiteKind, NodeId, NodeInfo, NodeStatus, NodeView
+from orbit_lite.model.nodes import LEASE_ENDED
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.raft.proposals import Deadlines, Overdue
 
@@ -432,6 +434,7 @@ class ReplicatedDirectory:
                 node=plain(record.info),
                 reachable=is_current and record.info.status is not NodeStatus.STOPPED,
                 last_seen=self._silence_of(record),
+                last_error=LEASE_ENDED if is_expiry(record.register) else "",
             )
             for node_id, record in sorted(nodes.items())
             if not self._is_me(node_id)

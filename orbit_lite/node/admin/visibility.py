@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import orbit_lite
 from orbit_lite.errors import AuthenticationError, OrbitError
+from orbit_lite.model.nodes import LEASE_ENDED
 from orbit_lite.node.admin.data.editor import Editor
 from orbit_lite.node.admin.data.records import RecordsAdministration
 from orbit_lite.node.admin.data.runs import Runs
@@ -210,19 +211,15 @@ class Visibility:
 
     def _standing(self) -> Standing:
         node, silent = self._node, self._watch.silent
-        members = {
-            short_name(view.node.id): "down" if view.node.id in silent else state_of(view)
-            for view in node.directory.members()
-        }
-        problems = node.readiness().problems
-        if not node.config.raft:
-            return Standing(members=members, problems=problems)
-        leader = node.consensus.get_leader()
+        views = node.directory.members()
+        leader = node.consensus.get_leader() if node.config.raft else None
         return Standing(
             leader="" if leader is None else short_name(leader),
-            term=node.consensus.get_current_term(),
-            members=members,
-            problems=problems,
+            term=node.consensus.get_current_term() if node.config.raft else 0,
+            members={short_name(view.node.id): "down" if view.node.id in silent else state_of(view) for view in views},
+            silent={short_name(node_id) for node_id in silent},
+            expired={short_name(view.node.id) for view in views if view.last_error == LEASE_ENDED},
+            problems=node.readiness().problems,
         )
 
     async def _state(self, now: float, members: Sequence[WatchedMember]) -> ClusterState:
@@ -239,8 +236,8 @@ class Visibility:
         calls = []
         schedules = []
         paused, failed = self._runs.counts()
-        recorded, parked = self._records.count_recorded()  # with PostgreSQL, these may be minutes old
-        parked -= paused  # the store counts a paused run as a parked call
+        recorded, _ = self._records.count_recorded()  # with PostgreSQL, this may be minutes old
+        parked = self._runs.parked.calls
         with suppress(OrbitError, TimeoutError):  # the page must keep working and show that the database is down
             async with asyncio.timeout(_PATIENCE):
                 calls = await self._records.recorded(_MOST_RECORDED)
@@ -248,6 +245,8 @@ class Visibility:
                     recorded = len(calls)
                 if len(calls) < _MOST_RECORDED or calls[-1][1].at is not None:  # all parked calls were read
                     parked = sum(is_parked(call) for _, call in calls)
+                elif not any(is_parked(call) for _, call in calls):  # paused runs hide them
+                    calls = [*self._runs.parked.first_calls, *calls]
                 schedules = await self._records._schedules(_MOST_RECORDED)
                 state = replace(state, queues=await self._runs.queues())
         return replace(
@@ -259,7 +258,7 @@ class Visibility:
             recorded=calls,
             recorded_count=recorded,
             schedules=schedules,
-            parked_count=max(0, parked),
+            parked_count=parked,
             paused_runs=paused,
             failed_runs=failed,
         )

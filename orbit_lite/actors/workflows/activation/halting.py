@@ -85,15 +85,15 @@ class Halting:
         self._queueing = queueing
         self._waiters = waiters
 
-    def announce(self, run: RunRow, *, is_durable: bool) -> None:
+    def announce(self, run: RunRow, *, is_durable: bool, failure: str = "") -> None:
         """Tell a run's callers, its queue and telemetry that the run has paused or ended, after `write_halt`.
 
-        `is_durable` says whether that change is committed already.
+        `is_durable` says whether that change is committed already. `failure` goes to `Telemetry.run_changed`.
         """
         if run.status in ENDED:
             self._waiters.tell_end(run, is_durable=is_durable)
             self._host.engine.lister.note_end(self._host.records)
-        self._host.engine.telemetry.run_changed(self._host.reference, run)
+        self._host.engine.telemetry.run_changed(self._host.reference, run, failure)
         if run.ticket is None:
             return
         if is_durable:

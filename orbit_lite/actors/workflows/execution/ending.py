@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from orbit_lite.actors.call import ActorCall
-from orbit_lite.actors.calls.failures import method_failed
+from orbit_lite.actors.calls.failures import method_failed, raised_kind
 from orbit_lite.actors.calls.parameters import binding_for
 from orbit_lite.actors.runs.failures import Failure
 from orbit_lite.actors.runs.launch_digests import keep_digests
@@ -49,6 +49,7 @@ class Ending:
         self._halting = services.halting
         self._inbox = services.inbox
         self._run = run
+        self._failure = ""  # the `raised_kind` of the exception that has failed the run
         self._leave = leave
         self._was_paused = run.status is RunState.PAUSED
 
@@ -168,7 +169,7 @@ class Ending:
             await self._host.save(partial(self.end_unless_signalled, ledger), is_durable=True)
         while self._run.status not in ENDED:
             await self._host.turn(partial(self._end_after_signals, ledger), is_durable=True)
-        self._halting.announce(self._run, is_durable=True)
+        self._halting.announce(self._run, is_durable=True, failure=self._failure)
 
     def end_unless_signalled(self, ledger: Ledger) -> None:
         """End the run, unless the actor's inbox has signals, of which only open runs get copies. Call it in a turn."""
@@ -193,6 +194,7 @@ class Ending:
         ledger.write_rows()
         write_halt(self._host, run)
         if error is not None:
+            self._failure = raised_kind(error)
             self._host.rows.save_run_failure(run, Failure(traceback_text(error), run.ended))
         self._leave()
 

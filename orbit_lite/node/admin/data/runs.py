@@ -54,7 +54,7 @@ from orbit_lite.model.actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import Records
 from orbit_lite.model.rows import ScanRows
-from orbit_lite.node.admin.data.records import RecordsAdministration
+from orbit_lite.node.admin.data.records import Parked, RecordsAdministration
 from orbit_lite.node.admin.data.standstill import problem_of_queue, problem_of_run
 from orbit_lite.node.part import Part
 from orbit_lite.node.services.actors.service import for_caller
@@ -107,7 +107,9 @@ class Runs(lite.RunsBase):
         self._kept = kept
         self._allow = allow
         self._hosted_types = hosted_types
-        self._paused = self._failed = 0
+        #: The paused runs and the parked calls, as of the last count; see `counts`.
+        self.parked = Parked()
+        self._failed = 0
         self._next_count = 0.0  # by the loop's clock
         self._tasks = Tasks()
         self._queues: Sequence[dict[str, Any]] = ()
@@ -327,10 +329,10 @@ class Runs(lite.RunsBase):
         """
         await self._count()
         missing = self._missing.among(await self._kept._types_with_due_runs())
-        return lite.CountPausedRunsResponse(self._paused, self._failed, missing)
+        return lite.CountPausedRunsResponse(self.parked.runs, self._failed, missing)
 
     async def _count(self) -> None:
-        self._paused = await self._kept._count_paused(_MOST_COUNTED)
+        self.parked = await self._kept._count_parked(_MOST_COUNTED)
         self._failed = await self._kept._count_failed(_MOST_COUNTED)
 
     def counts(self) -> tuple[int, int]:
@@ -343,7 +345,7 @@ class Runs(lite.RunsBase):
         if loop is not None and loop.time() >= self._next_count:
             self._next_count = math.inf
             self._tasks.spawn(self._recount(), "count paused and failed runs")
-        return self._paused, self._failed
+        return self.parked.runs, self._failed
 
     async def _recount(self) -> None:
         loop = asyncio.get_running_loop()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
@@ -37,12 +37,16 @@ class Standing:
     Attributes:
         leader: the leader's name, or "" if there is no leader.
         members: each member's state by name: "up", "draining" or "down".
+        silent: the members that have not answered this node's latest poll.
+        expired: the members whose lease has ended, although they have not said that they stop.
         problems: why the node itself is not ready.
     """
 
     leader: str = ""
     term: int = 0
     members: Mapping[str, str] = field(default_factory=dict)
+    silent: Collection[str] = ()
+    expired: Collection[str] = ()
     problems: Sequence[str] = ()
 
 
@@ -50,14 +54,16 @@ class Chronicle:
     """Keeps a list of the latest changes in the cluster, such as a new leader or a member that has gone down.
 
     `note` detects the changes by comparing the cluster's current state with its previous state. While this node is not
-    ready, as when it starts, it does not know the state of the other members. So changes of members are recorded only
-    while it is ready.
+    ready, as when it starts, its directory does not know the state of the other members. So it then records only the
+    members that do not answer its polls.
     """
 
     def __init__(self) -> None:
         self._events: deque[Event] = deque(maxlen=_KEPT)
         self._last = Standing()
         self._members: Mapping[str, str] = {}
+        #: The members that have been down since their lease has ended.
+        self._lost: set[str] = set()
 
     @property
     def events(self) -> Sequence[Event]:
@@ -69,12 +75,16 @@ class Chronicle:
         before, self._last = self._last, now
         changes = [*_leadership(before, now)]
         if not now.problems:
-            if self._members:
-                # A leader dies before the next one leads.
-                changes = [*_membership(self._members, now.members), *changes]
-            self._members = now.members
-        elif self._members and not before.problems and not changes:  # else the leader-loss event covers it
-            changes.append((now.problems[0], "bad"))
+            members = now.members
+        else:
+            members = {name: "down" if name in now.silent else state for name, state in self._members.items()}
+            if self._members and not before.problems and not changes:  # else the leader-loss event covers it
+                changes.append((now.problems[0], "bad"))
+        if self._members:
+            # A leader dies before the next one leads.
+            changes = [*_membership(self._members, members, self._lost), *changes]
+        self._members = members
+        self._lost = {name for name in (*self._lost, *now.expired) if members.get(name) == "down"}
         self._events.extend(Event(at, text, mood) for text, mood in changes)
 
 
@@ -82,7 +92,7 @@ def _leadership(before: Standing, now: Standing) -> Iterator[tuple[str, Mood]]:
     if now.leader and (now.leader, now.term) != (before.leader, before.term):
         yield f"{now.leader} leads, in term {now.term}", "good"
     elif before.leader and not now.leader:
-        yield f"nobody leads: {before.leader} is gone", "bad"
+        yield f"nobody leads: {before.leader} has lost the lead", "bad"
 
 
 _CHANGES: Mapping[tuple[str, str], tuple[str, Mood]] = {
@@ -98,12 +108,15 @@ _CHANGES: Mapping[tuple[str, str], tuple[str, Mood]] = {
 }
 
 
-def _membership(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[tuple[str, Mood]]:
+def _membership(before: Mapping[str, str], now: Mapping[str, str], lost: Collection[str]) -> Iterator[tuple[str, Mood]]:
     for name, state in now.items():
         if (change := _CHANGES.get((before.get(name, ""), state))) is not None:
             yield f"{name} {change[0]}", change[1]
     for name in before.keys() - now.keys():
-        yield f"{name} left the cluster", "plain"
+        if name in lost:
+            yield f"{name} was lost, and is no member any more", "bad"
+        else:
+            yield f"{name} left the cluster", "plain"
 
 
 def short_name(node_id: NodeId) -> str:

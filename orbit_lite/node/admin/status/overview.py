@@ -10,6 +10,7 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from orbit_lite.actors.runs.failure_flags import flagged_run_id
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference, Json, NodeId, NodeInfo, NodeView, RecordedCall, TransactionView
 from orbit_lite.model.actor_text import actor_to_text
@@ -39,7 +40,7 @@ _MAX_SCHEDULES = 20
 _MOST_ERRORS = 5
 _MOST_EVENTS = 50
 _LONGEST_PROBLEM = 300
-#: Characters of an actor's and a call's name, up to which an overview has them for the call's retry.
+#: Characters of an actor's and a call's name, up to which an overview has them for a retry or a link.
 _LONGEST_RETRY = 2_000
 #: Seconds for which a node's last figures of methods count, after it has stopped answering.
 _MINUTE = 60
@@ -321,6 +322,7 @@ def _recorded(actor: AddressableReference, recorded: RecordedCall, is_redacted: 
         "attempts": recorded.attempts,
         "problem": quote(problem, _LONGEST_PROBLEM),
         "retry": None if is_redacted else _retry(actor, recorded),
+        "run": None if is_redacted else _paused_run(actor, recorded),
     }
 
 
@@ -331,3 +333,12 @@ def _retry(actor: AddressableReference, recorded: RecordedCall) -> Json:
     if not is_parked(recorded) or len(address) + len(name) > _LONGEST_RETRY:
         return None
     return {"actor": address, "name": name}
+
+
+def _paused_run(actor: AddressableReference, recorded: RecordedCall) -> Json:
+    """Return the exact names of the paused run that a call stands for, or None for any other call."""
+    if recorded.at is not None or is_parked(recorded):
+        return None
+    address = actor_to_text(actor)
+    run_id = flagged_run_id(recorded.call)
+    return {"address": address, "id": run_id} if len(address) + len(run_id) <= _LONGEST_RETRY else None

@@ -119,7 +119,7 @@ class Activity:
                 if not self._bounds:
                     self._bounds = tuple(map(_microseconds, sample.value.bounds))
                 name = sample.labels["method"] if sample.name == _CALLS else sample.labels["workflow"] + RUNS
-                yield (name, sample.labels.get("error_type", "")), sample.value.counts
+                yield (name, _kind_of_error(sample.labels)), sample.value.counts
 
     def _since(self, before: _Counts) -> list[ActiveMethod]:
         """Return each method's calls and errors since the snapshot `before` was taken."""
@@ -143,6 +143,12 @@ class Activity:
         """Return the last minute's call statistics for up to `limit` actor methods, in the order of `rank_of`."""
         methods = self._since(self._snapshots[0])
         return sorted(methods, key=lambda method: rank_of(method.errors, method.latencies))[:limit]
+
+
+def _kind_of_error(labels: Mapping[str, str]) -> str:
+    """Return how a sample's calls have failed, such as `ValueError (ORB-1400)`; "" if they have succeeded."""
+    kind = labels.get("error_type", "")
+    return f"{labels['exception_type']} ({kind})" if "exception_type" in labels else kind
 
 
 def _as_users_count(counts: _Counts) -> _Counts:

@@ -73,7 +73,7 @@ async def test_an_awaited_workflow_has_one_row_with_its_failures_and_its_whole_d
         rows = await visitor.methods()
     assert list(rows) == ["Parcel.send", "Parcel.store"]
     note, calls, failed, median, _ = rows["Parcel.send"]
-    assert (note, calls, failed) == ("workflow, 5 launched\nfails with ORB-1400", "5", "5")
+    assert (note, calls, failed) == ("workflow, 5 launched\nfails with ValueError (ORB-1400)", "5", "5")
     assert float(median.removesuffix(" s")) >= SECONDS
     assert rows["Parcel.store"] == ["workflow, 1 launched", "0", "0", "–", "–"]
 
@@ -94,6 +94,38 @@ async def test_a_steps_call_with_an_idempotency_key_counts_for_its_method(visito
 class Gauge:
     async def read(self) -> None:
         pass
+
+
+@actor("Scale")
+class Scale:
+    async def tare(self) -> None:
+        raise ZeroDivisionError
+
+    async def settle(self) -> None:
+        await asyncio.sleep(0)
+        raise LookupError
+
+
+async def test_a_fast_method_has_microseconds_and_a_failing_one_its_exceptions_class(visitor, capsys):
+    async with OrbitNode(port=0, http_port=0, actors=[Gauge, Scale]) as node:
+        for _ in range(101):
+            await node.actor(Gauge, 1).read()
+        for method in (node.actor(Scale, 1).settle, node.actor(Scale, 1).tare, node.actor(Scale, 1).tare):
+            with pytest.raises(InvocationFailed):
+                await method()
+        await visitor.open(node.http_url)
+        await visitor.wait("methods.rows.length === 3")
+        rows = await visitor.methods()
+        assert await asyncio.to_thread(main, ["top", "-e", node.url]) == 0
+        labels = [sample.labels for sample in node.actors.samples() if "error_type" in sample.labels]
+    assert re.fullmatch(r"[1-9]\d* µs", rows["Gauge.read"][3])
+    assert rows["Scale.tare"][0] == "fails with ZeroDivisionError (ORB-1400)"
+    assert rows["Scale.settle"][0] == "fails with LookupError (ORB-1400)"
+    assert re.search(r"Gauge\.read +\d+ +0 +0\.(?!000)\d{3} ", capsys.readouterr().out)
+    assert labels == [
+        {"method": "Scale.settle", "error_type": "ORB-1400", "exception_type": "LookupError"},
+        {"method": "Scale.tare", "error_type": "ORB-1400", "exception_type": "ZeroDivisionError"},
+    ]
 
 
 def counted_by_metrics(node, method):
@@ -221,6 +253,65 @@ async def test_without_a_majority_the_headline_names_the_dead_nodes(visitor, tmp
         for node in victims:
             await node.kill()
         await visitor.sees("h1", "Nobody leads the cluster. b is down, c is down. Nothing can be saved.")
+
+
+async def test_the_last_of_three_nodes_names_the_two_dead_ones_and_not_itself(visitor, tmp_path):
+    async with AsyncExitStack() as stack:
+        nodes = {"a": NodeProcess("a", tmp_path, "--http-port", "0")}
+        for name in "abc":
+            if name != "a":
+                nodes[name] = NodeProcess(name, tmp_path, "--http-port", "0", "--join", nodes["a"].url)
+            stack.push_async_callback(nodes[name].kill)
+            await nodes[name].start()
+        await visitor.open(nodes["b"].page)
+        await visitor.wait("commands.textContent.match(/the leader/g)?.length === 2")  # all three vote
+        await visitor.sees("#summary", "a leads")
+        await nodes["a"].kill()
+        await visitor.wait("/^[bc] leads/.test(summary.textContent)")
+        survivor = (await visitor.texts("#summary"))[0][0]
+        follower = "c" if survivor == "b" else "b"
+        await visitor.open(nodes[survivor].page)
+        await visitor.sees("#events", f"{survivor} leads")
+        await nodes[follower].kill()
+        for text in ("nobody leads", "a is down", f"{follower} is down"):
+            await visitor.sees("#events", text)
+        assert not re.search(rf"\b{survivor} is (gone|down)", (await visitor.shown("#events"))[0])
+
+
+@needs.signals
+async def test_on_postgresql_a_killed_node_was_lost_and_a_stopped_one_has_left(
+    visitor, database_url, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("orbit_lite.directory.etcd.view._DEPARTED_LEASES", 1)
+    settings = {"ORBIT_STATE": database_url, "ORBIT_DIRECTORY": database_url}
+    killed, stopped = nodes = [NodeProcess(name, tmp_path, "--http-port", "off", settings=settings) for name in "bc"]
+    async with AsyncExitStack() as stack:
+        own = OrbitNode(port=0, http_port=0, state=database_url, directory=database_url)
+        await stack.enter_async_context(own)
+        for node in nodes:
+            stack.push_async_callback(node.kill)
+            await node.start()
+        await visitor.open(own.http_url)
+        await visitor.sees("#headline", "All 3 nodes work.")
+        await killed.kill()
+        os.kill(stopped.pid, signal.SIGTERM)
+        await visitor.sees("#events", "b was lost")
+        await visitor.sees("#events", "c left the cluster")
+
+
+async def test_on_raft_a_killed_node_that_is_removed_was_lost(visitor, tmp_path):
+    async with AsyncExitStack() as stack:
+        own = await stack.enter_async_context(OrbitNode(node_id="a", port=0, http_port=0, data_dir=tmp_path / "a"))
+        killed = NodeProcess("b", tmp_path, "--http-port", "off", "--join", own.url)
+        stack.push_async_callback(killed.kill)
+        await killed.start()
+        await visitor.open(own.http_url)
+        await visitor.sees("#headline", "Both nodes work.")
+        await killed.kill()
+        while own._visibility.recent.chronicle._lost != {"b"}:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        assert await asyncio.to_thread(main, ["raft", "remove", "b", "-e", own.url]) == 0
+        await visitor.sees("#events", "b was lost")
 
 
 def test_a_visitor_from_another_machine_sees_figures_and_notices_a_pulled_cable():

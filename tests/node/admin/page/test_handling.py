@@ -137,7 +137,7 @@ async def test_a_double_click_calls_once_and_a_later_click_calls_again(visitor, 
     await prepare_call(visitor, "a", "deposit", "1")
     for cents, (gap, count) in enumerate(DOUBLE_CLICKS, 101):
         await visitor.click("#call button", again_after=gap, count=count)
-        await visitor.wait(f"result.textContent >= {cents} && !call.querySelector('button').disabled")
+        await visitor.wait(f"result.textContent >= {cents} && !call.querySelector('button').ariaDisabled")
         assert await node.actor(Till, "a").deposit(0) == cents
 
 
@@ -151,7 +151,7 @@ async def test_a_doubled_or_held_enter_calls_once(visitor, node):
     for delay, is_held in ((0, False), (0.3, False), (1.2, True)):
         await asyncio.sleep(began + delay - time.time())
         await visitor.command("Input.dispatchKeyEvent", **enter, autoRepeat=is_held, timestamp=began + delay)
-        await visitor.wait("result.textContent >= 101 && !call.querySelector('button').disabled")
+        await visitor.wait("result.textContent >= 101 && !call.querySelector('button').ariaDisabled")
     assert await node.actor(Till, "a").deposit(0) == 101
 
 
@@ -378,7 +378,7 @@ async def test_the_next_sign_in_does_not_wait_for_a_call_of_the_revoked_token(vi
     shown = await visitor.texts("#result")
     outside.is_open.set()
     assert shown == [""]
-    assert not await visitor.run("call.querySelector('button').disabled")
+    assert not await visitor.run("call.querySelector('button').ariaDisabled")
 
 
 async def test_a_search_forgives_blanks_unless_they_belong_to_the_name(visitor, node):
@@ -445,3 +445,71 @@ async def test_a_search_finds_a_run_by_the_label_of_its_id_or_of_its_actor(visit
             assert (await visitor.texts("#run-facts dd"))[1] == found[typed]
         else:
             await visitor.sees("#runs-note", "no such run")
+
+
+def is_in_view(selector):
+    box = f"document.querySelector({selector!r}).getBoundingClientRect()"
+    return f"({box}.top >= 0 && {box}.bottom <= innerHeight && {box}.left >= 0 && {box}.right <= innerWidth)"
+
+
+@pytest.fixture
+def resize(browser):
+    yield browser.resize
+    browser.resize(1200, 900)
+
+
+@pytest.mark.parametrize(("method", "outcome"), [("deposit", "101"), ("steal", "no such method")])
+async def test_a_calls_outcome_comes_into_view_and_its_button_keeps_the_focus(visitor, node, resize, method, outcome):
+    resize(1280, 800)
+    await node.actor(Till, "a").deposit(100)
+    await sign_in(visitor)
+    await find_actors(visitor)
+    await prepare_call(visitor, "a", method, "1")
+    await visitor.run("call.scrollIntoView({ block: 'end' })")
+    await visitor.press("#call button")
+    await visitor.sees("#result", outcome)
+    assert await visitor.run(f"{is_in_view('#result')} && {is_in_view('#call button')}")
+    assert await visitor.run("document.activeElement === call.querySelector('button')")
+
+
+async def test_a_call_that_takes_long_keeps_the_focus_and_takes_no_second_call(visitor, node, outside):
+    await node.actor(Till, "a").deposit(100)
+    await sign_in(visitor)
+    await find_actors(visitor)
+    await prepare_call(visitor, "a", "audit")
+    await visitor.press("#call button")
+    await outside.is_audited.wait()
+    await asyncio.sleep(0.7)  # no double click
+    assert await visitor.run("document.activeElement === call.querySelector('button')")
+    await visitor.fill("#call-method", "deposit")
+    await visitor.fill("#call-arguments", "1")
+    await visitor.press("#call-arguments")
+    outside.is_open.set()
+    await visitor.sees("#result", "in order")
+    assert await node.actor(Till, "a").deposit(0) == 100
+
+
+@pytest.mark.parametrize(("view", "focused"), [("#/", "outcome"), ("#/runs", "runs-title")])
+async def test_signing_in_and_out_by_keyboard_keeps_the_focus_nearby(visitor, view, focused):
+    await visitor.run(f"location.hash = {view!r}")
+    await visitor.fill("#token", "wrong")
+    await visitor.press("#sign-in button")
+    await visitor.wait("outcome.classList.contains('refused')")
+    assert await visitor.run("document.activeElement.textContent") == "Sign in"
+
+    await asyncio.sleep(0.7)  # no double click
+    await visitor.fill("#token", "operator")
+    await visitor.press("#token")
+    await visitor.sees("#sign-out", "Sign out")
+    assert await visitor.run("document.activeElement.id") == focused
+    await visitor.press("#sign-out")
+    await visitor.wait("document.activeElement.id === 'token'")
+
+
+async def test_the_header_fits_into_the_narrowest_window(visitor, resize):
+    await sign_in(visitor)
+    await visitor.sees("#sign-out", "Sign out")
+    resize(320, 600)
+    await visitor.run("scrollTo(0, 0)")
+    assert await visitor.run("document.documentElement.scrollWidth") == 320
+    assert await visitor.run(f"{is_in_view('#sign-out')} && {is_in_view('.brand')}")

@@ -214,6 +214,27 @@ async def test_where_nobody_can_sign_in_the_pages_commands_do_the_same(visitor, 
         assert outside.payments == 1
 
 
+async def test_a_parked_call_shows_beside_many_paused_runs_which_link_to_their_pages(visitor, outside, place):
+    async with serve(**place) as node:
+        for number in range(100):
+            await until(await node.launch(node.actor(Invoice, number).pay, id="rent"), "waiting")
+    outside.first_step = "verify"
+    outside.is_down = True
+    async with serve(**place) as node:
+        for number in range(100):
+            await node.actor(Invoice, number).approve()
+            await until(await node.launch(node.actor(Invoice, number).pay, id="rent"), "paused")
+        await visitor.open(node.http_url)
+        await visitor.sees("#trouble", "100 runs are paused.")
+        assert await visitor.texts("#trouble") == ["100 runs are paused."]
+
+        await node.actor(Invoice, "b").plan("second")
+        await visitor.sees("#trouble", "100 runs are paused. 1 scheduled call is parked.")
+        await visitor.sees("#waiting", "Invoice:b remind (second): waits for an operator")
+        await visitor.press("#waiting a")
+        await visitor.sees("#run-title", "Invoice.pay is paused.")
+
+
 @needs_bash
 async def test_the_pages_command_moves_the_leadership(visitor, tmp_path):
     async with (

@@ -76,7 +76,7 @@ class Visitor:
             return {{ x: box.x + box.width / 2, y: box.y + box.height / 2 }};
         }})()"""
         for _ in range(5):  # a new row above may move the target away
-            await self.wait(f"{found}?.checkVisibility() && !{found}.disabled")
+            await self.wait(f"{found}?.checkVisibility() && !{found}.ariaDisabled")
             await asyncio.sleep(0.7)
             place, began = await self.run(aim), time.time()
             await self._click(place, began, 1)

@@ -46,11 +46,14 @@ function showOutcome(isDone, text, place = "outcome") {
 /* Sends an action, shows the answer in `place`, and returns whether it succeeded. Its button rests meanwhile. */
 async function act(request, button, place, bearer) {
   showOutcome(true, "…", place);
-  button.disabled = true;
-  const outcome = await whileSignedIn(perform(request, bearer));
-  button.disabled = false;
+  const outcome = await resting(button, whileSignedIn(perform(request, bearer)));
   if (outcome) showOutcome(...outcome, place);
   return outcome?.[0];
+}
+
+/* Moves the focus on from a part of the page that is about to vanish. A keyboard would else begin at the top again. */
+function passFocus(vanishing, next) {
+  if (vanishing.contains(document.activeElement)) next.focus({ preventScroll: true });
 }
 
 /* Shows the form to sign in, also on the pages of runs. */
@@ -92,7 +95,10 @@ if (!isSecureContext) {  // neither localhost nor HTTPS: the token would cross t
   $("sign-in").hidden = true;
   say("outcome", "To sign in, open this page as localhost, for example through an SSH tunnel.");
 }
-$("sign-out").addEventListener("click", () => signOut(true, "You have signed out."));
+$("sign-out").addEventListener("click", () => {
+  signOut(true, "You have signed out.");
+  $("token").focus();
+});
 $("sign-in").addEventListener("submit", async event => {
   event.preventDefault();
   const typed = trimmed($("token").value);
@@ -104,6 +110,7 @@ $("sign-in").addEventListener("submit", async event => {
   }
   if (token) dropRevokedToken();  // the node has refused a request, and so the form is back
   if (!await act({ do: "sign-in" }, $("sign-in").querySelector("button"), "outcome", typed)) return;
+  passFocus($("sign-in"), $("main").dataset.view === "cluster" ? $("outcome") : titleOfView());
   $("sign-in").hidden = true;
   useToken(typed);
 });

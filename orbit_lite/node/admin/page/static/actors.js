@@ -181,21 +181,21 @@ $("call").addEventListener("submit", async event => {
   event.preventDefault();
   const [actor, button] = [chosen, $("call").querySelector("button")];
   const request = { do: "call", actor, method: trimmed($("call-method").value), arguments: $("call-arguments").value };
-  button.disabled = true;  // one call at a time, so that no outcome replaces another unseen
   say("last-call-name", `Your last call: ${request.method}(${request.arguments}) on ${$("actor-name").textContent}`);
   say("result", "…");
   $("result").classList.remove("failed");
   $("last-call").hidden = false;
+  $("last-call").scrollIntoView({ block: "nearest" });
   const call = async () => {
     const outcome = await browse(request)
       .then(answer => [answer.result ?? answer.problem, !!answer.problem], error => [error.message, true]);
     if (actor === chosen) await lookAtActor();
     return outcome;
   };
-  const outcome = await whileSignedIn(call());
-  button.disabled = false;
+  const outcome = await resting(button, whileSignedIn(call()));  // one at a time, so that no outcome replaces another unseen
   if (!outcome) return;
   const [text, hasFailed] = outcome;
   say("result", text);
   $("result").classList.toggle("failed", hasFailed);
+  if ($("call").contains(document.activeElement)) $("last-call").scrollIntoView({ block: "nearest" });
 });

@@ -14,10 +14,18 @@ function repeats(click, earlier) {
   return Math.hypot(click.clientX - earlier.clientX, click.clientY - earlier.clientY) < REPEAT_DISTANCE;
 }
 
+/* Awaits `work`, and takes no click on the button meanwhile. A disabled button would lose the focus. */
+async function resting(button, work) {
+  button.ariaDisabled = "true";
+  const result = await work;
+  button.ariaDisabled = null;
+  return result;
+}
+
 addEventListener("click", click => {
   const isRepeat = lastPress !== null && repeats(click, lastPress);
   lastPress = isRepeat || click.target.closest("button") ? click : null;
-  if (!isRepeat) return;
+  if (!isRepeat && !click.target.closest("[aria-disabled]")) return;
   click.preventDefault();
   click.stopPropagation();
 }, { capture: true });

@@ -17,7 +17,7 @@ const charts = [
     paths: [["second", "slow", line], ["second dots", "slow", dots], ["main", "median", line], ["main dots", "median", dots]],
     scale: logarithmic,
     scaled: ["median", "slow"],
-    label: value => milliseconds(value).replace(".0", ""),
+    label: value => latency(value).replace(".0", ""),
     read: ({ load }, at) => [latency(load.median[at]), load.slow[at] === null ? "no calls" : `slowest 1 %: ${latency(load.slow[at])}`],
   }),
 ];

@@ -29,11 +29,16 @@ const resumeQueue = queue => ({
 
 /* place: the id of the element that shows the outcome. */
 function repairButton({ text, request }, place) {
-  return Object.assign(element("button", "", text), { onclick: event => act(request, event.target, place) });
+  const button = element("button", "", text);
+  button.onclick = () => {
+    passFocus(button, $(place));  // a repair takes its button away
+    act(request, button, place);
+  };
+  return button;
 }
 
-function waitingRow({ repair }) {
-  const row = entry(element("span"));
+function waitingRow({ repair, run }) {
+  const row = entry(run ? runLink(run, "") : element("span"));
   if (repair && token) {
     row.append(repairButton(repair, "waiting-outcome"));
   } else if (repair?.words) {
@@ -50,10 +55,10 @@ function showWaiting(state) {
   const rows = [
     ...queues.map(queue => ({ text: queueText(queue), repair: queue.is_paused && resumeQueue(queue.name) })),
     ...state.transactions.map(transaction => ({ text: transactionText(transaction) })),
-    ...state.recorded.map(call => ({ text: callText(call, state.at), repair: call.retry && retryCall(call.retry) })),
+    ...state.recorded.map(call => ({ text: callText(call, state.at), repair: call.retry && retryCall(call.retry), run: call.run })),
     ...furtherWaiting(state).map(text => ({ text })),
   ];
-  const key = ({ text, repair }) => JSON.stringify(repair ? [repair, !token] : text);
+  const key = ({ text, repair, run }) => JSON.stringify(repair ? [repair, !token] : [text, run]);
   list($("waiting"), rows, key, waitingRow, (row, { text }) => {
     if (row.firstChild.textContent !== escaped(text)) row.firstChild.textContent = text;
   });

@@ -25,6 +25,8 @@ function route() {
   followRun(view === "run" ? fields : null);
 }
 
+const titleOfView = () => $({ cluster: "cluster-title", runs: "runs-title", run: "run-title" }[$("main").dataset.view]);
+
 addEventListener("hashchange", () => {
   const viewBefore = $("main").dataset.view;
   say("late-outcome", "");
@@ -32,7 +34,7 @@ addEventListener("hashchange", () => {
   if (!history.state) scrollTo(0, 0);  // the browser itself goes back to where the visitor has left a view
   history.replaceState("visited", "");
   const view = $("main").dataset.view;
-  if (view === "run" || view !== viewBefore) $({ cluster: "cluster-title", runs: "runs-title", run: "run-title" }[view]).focus({ preventScroll: true });
+  if (view === "run" || view !== viewBefore) titleOfView().focus({ preventScroll: true });
 });
 history.replaceState("visited", "");
 route();

@@ -36,8 +36,12 @@ function milliseconds(value) {
   return `${value.toFixed(value < 10 ? 1 : 0)} ms`;
 }
 
-/* Nodes tell durations apart up to an hour. */
-const latency = value => value > 3600000 ? "> 1 h" : value >= 120000 ? `${Math.round(value / 60000)} min` : milliseconds(value);
+/* Returns a call's duration, given in milliseconds. Nodes tell durations apart up to an hour. */
+function latency(value) {
+  if (value > 3600000) return "> 1 h";
+  if (value >= 120000) return `${Math.round(value / 60000)} min`;
+  return value && value < 1 ? `${Math.round(value * 1000)} µs` : milliseconds(value);
+}
 
 function span(seconds) {
   for (const [unit, size] of [["d", 86400], ["h", 3600], ["min", 60]]) {
@@ -84,11 +88,12 @@ function headline(state) {
     const down = nodes.filter(node => node.state === "down");
     return ["Nobody leads the cluster.", [[`${down.length ? `${statesOf(down)} ` : ""}Nothing can be saved.`]]];
   }
-  const runs = [];
-  if (state.failed_runs) runs.push([`${count(state.failed_runs, "run has", "runs have")} failed.`, "failed"]);
-  if (state.paused_runs) runs.push([`${count(state.paused_runs, "run is", "runs are")} paused.`, "paused"]);
-  if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, runs];
-  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [[statesOf(troubled)], ...runs]];
+  const work = [];
+  if (state.failed_runs) work.push([`${count(state.failed_runs, "run has", "runs have")} failed.`, "failed"]);
+  if (state.paused_runs) work.push([`${count(state.paused_runs, "run is", "runs are")} paused.`, "paused"]);
+  if (state.parked_count) work.push([`${count(state.parked_count, "scheduled call is", "scheduled calls are")} parked.`]);
+  if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, work];
+  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [[statesOf(troubled)], ...work]];
 }
 
 /* Returns a sentence that names the first of these nodes, each with its state. */
@@ -264,7 +269,8 @@ function updateMethod(row, method) {
   const workflow = method.launches ? `workflow, ${whole.format(method.launches)} launched` : "workflow";
   const notes = [method.launches !== null && workflow, method.problem && `fails with ${method.problem}`];
   name.lastChild.textContent = notes.filter(Boolean).join("\n");
-  name.lastChild.title = method.problem.startsWith("ORB-") ? `orbit-lite explain ${method.problem}` : "";
+  const [code] = method.problem.match(/ORB-\d+/) ?? [];
+  name.lastChild.title = code ? `orbit-lite explain ${code}` : "";
   calls.textContent = whole.format(method.calls);
   errors.textContent = whole.format(method.errors);
   errors.className = `number ${method.errors ? "failed" : "zero"}`;
