@@ -23,6 +23,7 @@ from orbit_lite import (
 from orbit_lite.codec import Message
 from orbit_lite.codec.well_known import Empty, FieldMask
 from orbit_lite.rpc import (
+    BlockingCall,
     ClientCall,
     InvalidArgument,
     Metadata,
@@ -131,6 +132,15 @@ def use_blocking(address: str) -> None:
         assert assert_type(blocking.clear(), Empty) == Empty()
         with blocking.list(timeout=MINUTE) as notes:
             assert assert_type(next(notes), Note).text == "again"
+        with open_call(blocking.add, timeout=MINUTE) as call:
+            assert_type(call, BlockingCall[Note, Count])
+            call.send_message(Note("four"), end=True)
+            assert assert_type(call.recv_message(), Count | None) == Count(1)
+        assert assert_type(call.trailing_metadata, Metadata | None) == {"x-request-id": "none"}
+        with open_call(blocking.clear) as clearing:
+            clearing.send_message(Empty())
+        assert_type(open_call(blocking.upload), BlockingCall[Note, Count])
+        assert_type(open_call(blocking.chat), BlockingCall[Note, Count])
 
 
 async def main() -> None:
@@ -165,6 +175,8 @@ def blocking_mistakes(stub: NotesBlockingStub, channel: Channel) -> None:
     stub.upload(Note())  # wrong
     print(next(stub.chat([Note()])).text)  # wrong
     NotesBlockingStub(channel)  # wrong
+    open_call(stub.add).send_message(Count())  # wrong
+    open_call(stub.upload).send_all([Count()])  # wrong
 
 
 async def mistakes(stub: NotesStub, channel: BlockingChannel) -> None:
