@@ -3,7 +3,7 @@
 The first row that fits decides:
 
     the call      its requests                               its response            leaving
-    two-way       ended, as the leaving task's last act      any                     WAIT_BRIEFLY
+    two-way       ended, as the leaving task's last act      any                     LET_FINISH
     has ended     any                                        any                     CLOSE
     runs          begun, but not ended, and nothing read     has arrived             READ_STATUS
     runs          begun, but not ended, and nothing read     has not                 RAISE
@@ -31,8 +31,8 @@ class Leaving(enum.Enum):
     READ_STATUS = enum.auto()
     #: Wait for the status until the deadline, with retries.
     AWAIT_STATUS = enum.auto()
-    #: Wait some seconds for the status. If none comes, cancel the call, and raise Cancelled.
-    WAIT_BRIEFLY = enum.auto()
+    #: Wait for the status. If the call was read, and none comes within some seconds, cancel it, and raise Cancelled.
+    LET_FINISH = enum.auto()
     #: Cancel the call, and raise Cancelled, since the server may drop the requests.
     RAISE = enum.auto()
 
@@ -62,7 +62,7 @@ class Facts(NamedTuple):
 def way_to_leave(call: Facts) -> Leaving:
     """Return what leaving does, by the table above."""
     if call.has_ended_last:
-        return Leaving.WAIT_BRIEFLY
+        return Leaving.LET_FINISH
     if not call.is_running:
         return Leaving.CLOSE
     if call.request is SENDING and call.has_sent and not call.is_read:
