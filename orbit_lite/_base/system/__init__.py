@@ -48,6 +48,9 @@ USER_TIMEOUT_OPTION: Final[int | None] = getattr(socket, "TCP_USER_TIMEOUT", Non
 PEEK_FLAG: Final[int | None] = getattr(socket, "MSG_PEEK", None)
 #: tcpi_last_data_sent, tcpi_last_ack_recv and tcpi_notsent_bytes of Linux's `struct tcp_info`.
 _TCP_INFO = struct.Struct("=44xI8xI84xI")
+_IS_POWERPC = sys.platform == "linux" and os.uname().machine.startswith("ppc")
+#: Linux's option that tells the peer of a Unix socket. PyPy has no name for it, and on PowerPC it has another number.
+_SO_PEERCRED: Final[int] = getattr(socket, "SO_PEERCRED", 21 if _IS_POWERPC else 17)
 #: The pid, uid and gid of Linux's `struct ucred`.
 _UCRED = struct.Struct("=iII")
 #: The uid and the first of the 16 groups of macOS's `struct xucred`.
@@ -91,7 +94,7 @@ def peer_credentials(connection: socket.socket | None) -> tuple[int | None, int 
     if connection is not None:
         with suppress(OSError, struct.error):  # the connection has ended
             if sys.platform == "linux" and connection.family == socket.AF_UNIX:
-                pid, uid, gid = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+                pid, uid, gid = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, _SO_PEERCRED, _UCRED.size))
             elif sys.platform == "darwin" and connection.family == socket.AF_UNIX:
                 uid, gid = _XUCRED.unpack(connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size))
                 pid = connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERPID)
