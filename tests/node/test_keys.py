@@ -161,25 +161,41 @@ async def test_another_actors_launch_under_the_same_key_is_no_repeat(start):
             await node.actor(Order, "bob", idempotency_key="request").reward(2)
 
 
+async def counts_after(run, node):
+    """Wait until a job has paid, and return how often each of its calls has counted."""
+    with pytest.raises(InvocationFailed, match="ValueError"):
+        await run.result()
+    return [await node.actor(Counter, name).value() for name in ("call", "by name", "launch", "workflow", "other key")]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "job", [by_node, by_client, by_blocking_client, in_worker], ids=["node", "client", "blocking", "worker"]
 )
 async def test_a_jobs_key_with_its_step_key_outlasts_a_day_and_a_restart_and_another_key_does_not(start, job):
-    names = "call", "by name", "launch", "workflow", "other key"
-
-    async def counts_after(run):
-        with pytest.raises(InvocationFailed, match="ValueError"):
-            await run.result()
-        return [await node.actor(Counter, name).value() for name in names]
-
     async with start() as node:
-        assert await counts_after(await job.using(id="may").launch(node.url)) == [1, 1, 1, 1, 1]
+        assert await counts_after(await job.using(id="may").launch(node.url), node) == [1, 1, 1, 1, 1]
         await let_pass(node, 24 * HOUR)
     async with start() as node:
         run = job.get_run("may")
         await run.retry()
-        assert await counts_after(run) == [1, 1, 1, 1, 2]
+        assert await counts_after(run, node) == [1, 1, 1, 1, 2]
         await let_pass(node, 7 * HOUR)
         await run.retry()
-        assert (await counts_after(run))[:2] == [2, 2]
+        assert (await counts_after(run, node))[:2] == [2, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("job", [by_node, by_client], ids=["node", "client"])
+async def test_so_it_is_if_another_node_has_the_actors(tmp_path, job):
+    async with (
+        OrbitNode(port=0, data_dir=tmp_path / "a", new_cluster=True, actors=[jobs]) as node,
+        OrbitNode(port=0, data_dir=tmp_path / "b", join=[node.url], actors=[Counter]),
+    ):
+        NODES[:] = [node]
+        run = await job.launch(node.url)
+        assert await counts_after(run, node) == [1, 1, 1, 1, 1]
+        await let_pass(node, 24 * HOUR)
+        await run.retry()
+        assert await counts_after(run, node) == [1, 1, 1, 1, 2]
+        NODES.clear()

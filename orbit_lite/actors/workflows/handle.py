@@ -21,7 +21,6 @@ from orbit_lite.actors.runs.links import Placement
 from orbit_lite.actors.runs.rows import RunView
 from orbit_lite.actors.runs.states import ENDED, RunState
 from orbit_lite.actors.scheduled.schedule import arguments_for
-from orbit_lite.actors.step_keys import is_lasting_key
 from orbit_lite.actors.turns.declared import Misuse
 from orbit_lite.actors.turns.scope import current_scope
 from orbit_lite.actors.turns.writers import current_turn
@@ -118,6 +117,7 @@ class Target:
         key: the idempotency key of the proxy, if any.
         placement: the options for a new run, such as its queue key and priority.
         is_job: whether each run has an actor of its own, whose key is the run's id; see `for_run`.
+        is_lasting: whether the idempotency key of a start lasts a day; see `step_keys`.
     """
 
     caller: ActorCaller
@@ -128,6 +128,7 @@ class Target:
     key: str = ""
     placement: Placement | None = None
     is_job: bool = False
+    is_lasting: bool = False
 
     def for_run(self, run_id: str) -> Target:
         """Return the target for the run with this id. For a job, that is the actor whose key is the id."""
@@ -173,24 +174,20 @@ class Target:
         """Return the words for a run in error messages: its id, its actor and its workflow."""
         return f"run {quote(run_id)!r} of {quote(str(self.reference))}.{self.method.name}"
 
-    async def start(
-        self, run_id: str | None, arguments: str, call_id: str = "", *, is_lasting: bool = False, waits: bool = False
-    ) -> RunView:
+    async def start(self, run_id: str | None, arguments: str, call_id: str = "", *, waits: bool = False) -> RunView:
         """Start a run, unless a run with this id exists, and return the run's current state.
 
         Args:
             run_id: None lets the actor choose an id.
             arguments: the workflow's arguments, as JSON.
             call_id: the call id for an idempotency key, if the proxy has no key itself.
-            is_lasting: whether the key of `call_id` lasts a day.
             waits: whether the actor waits a moment for the run's end, so that a short run needs no second call.
         """
         name = f"{self.method.name}$start"
         call_id = self.keyed_id(run_id, arguments) or call_id
-        is_lasting = is_lasting or is_lasting_key(self.key)
         args = start_arguments(run_id, arguments, self.placement, waits=waits)
         view = await self.caller.invoke(
-            self.reference, name, args, timeout=self.timeout, keyed_id=call_id, is_lasting=is_lasting
+            self.reference, name, args, timeout=self.timeout, keyed_id=call_id, is_lasting=self.is_lasting
         )
         return cast(RunView, view)
 

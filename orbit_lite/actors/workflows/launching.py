@@ -12,7 +12,6 @@ from orbit_lite.actors.calls.parameters import signature_of
 from orbit_lite.actors.runs.links import Placement
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.scheduled.schedule import arguments_for, check_time
-from orbit_lite.actors.step_keys import is_lasting_key
 from orbit_lite.actors.turns.declared import Misuse
 from orbit_lite.actors.values.methods import Method
 from orbit_lite.actors.workflows.handle import Target
@@ -48,7 +47,7 @@ class Launch:
             self.run_id,
             self.arguments,
             key=key,
-            is_lasting=is_lasting_key(target.key),
+            is_lasting=target.is_lasting,
             placement=target.placement,
         )
         return run.id

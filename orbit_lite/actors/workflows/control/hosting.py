@@ -388,7 +388,7 @@ class Workflows:
         This is for callers that do not know that the method is a workflow. A scheduled call only starts the run.
         """
         name = call.method
-        target = Target(self.engine.system, cell.reference, cell.actor_type.methods[name])
+        target = Target(self.engine.system, cell.reference, cell.actor_type.methods[name], is_lasting=call.is_lasting)
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
         arguments = text if isinstance(text, str) else text.decode(errors="replace")
         # A repeated call must find its run: by its idempotency key, or else by an id that follows from the call's id.
@@ -403,7 +403,7 @@ class Workflows:
         async def run() -> Json:
             check_size(arguments, "the arguments of a run")  # before `start_id` parses them
             key = start_id(call.id, name, None, arguments) if has_key else ""
-            view = await target.start(run_id, arguments, key, is_lasting=call.is_lasting, waits=delivery is None)
+            view = await target.start(run_id, arguments, key, waits=delivery is None)
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
             if view["status"] not in ENDED:
