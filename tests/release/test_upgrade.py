@@ -97,6 +97,12 @@ class Cluster:
 
         await self.until(f"{name} is ready", serves)
 
+    async def until_all_vote(self, code):
+        async def all_vote():
+            return all(member["voter"] for member in (await self.command(code, "raft", "status"))["members"])
+
+        await self.until("all nodes vote", all_vote)
+
     async def stop(self, name):
         process = self.nodes.pop(name)
         process.terminate()
@@ -189,10 +195,7 @@ async def test_a_cluster_with_raft_and_certificates(code_of, cluster):
         serve(cluster, name, old, *options[name])
         await cluster.ready(name)
 
-    async def all_vote():
-        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
-
-    await cluster.until("all nodes vote", all_vote)
+    await cluster.until_all_vote(old)
     await cluster.command(old, "cert", "export", "client.pem")
     cluster.start_clients(old, "releases.bank", "client.pem")
     await roll(cluster, old, options, has_raft=True)
@@ -235,13 +238,10 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(places,
         serve(cluster, name, code, *actors, *places[name], **variables)
         await cluster.ready(name)
 
-    async def all_vote():
-        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
-
     old = code_of(LAST)
     await asyncio.gather(*(start(name, old) for name in cluster.ports))
     if "--new-cluster" in places["n1"]:
-        await cluster.until("all nodes vote", all_vote)
+        await cluster.until_all_vote(old)
     cluster.start_clients(old, load)
     await cluster.progress(kinds, calls=6)
     for code in (NEW, old):
@@ -258,6 +258,29 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(places,
     await cluster.finish()
 
 
+@pytest.mark.parametrize("places", ["raft", "postgresql"], indirect=True)
+async def test_no_call_with_a_key_counts_twice_in_a_roll_up_and_back_and_up_for_good(places, code_of, cluster):
+    async def start(name, code, **variables):
+        serve(cluster, name, code, *places[name], actors="releases.keys", **variables)
+        await cluster.ready(name)
+
+    old = code_of(LAST)
+    await asyncio.gather(*(start(name, old) for name in cluster.ports))
+    if "--new-cluster" in places["n1"]:
+        await cluster.until_all_vote(old)
+    cluster.start_clients(old, "releases.keys")
+    await cluster.progress(kinds=3, calls=2)
+    for code, variables in ((NEW, HELD), (old, {}), (NEW, {})):
+        for name in cluster.ports:
+            await cluster.stop(name)
+            await start(name, code, **variables)
+            await cluster.progress(kinds=3, calls=2)
+    await cluster.finish()
+    async with OrbitClient(cluster.url("n1"), request_timeout=PATIENCE) as client:
+        parcels = [client.actor("Parcel", name) for name in ("ann", "bob")]
+        assert [await parcel.invoke("ship", "tea", False, idempotency_key="one") for parcel in parcels] == [1, 2]
+
+
 @pytest.mark.parametrize("places", ["raft"], indirect=True)
 async def test_actors_that_keep_messages_upgrade_as_the_manual_says(places, code_of, cluster):
     async def start(name, code):
@@ -271,13 +294,10 @@ async def test_actors_that_keep_messages_upgrade_as_the_manual_says(places, code
         arguments = ("releases.keepers", cluster.url("n1"), key, *verbs)
         await asyncio.to_thread(keepers.run, cluster.folder, *arguments, code=code, KEEPERS_LACK="", **variables)
 
-    async def all_vote():
-        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
-
     old = code_of(LAST)
     keepers.generate(cluster.folder, old)
     await asyncio.gather(*(start(name, old) for name in cluster.ports))
-    await cluster.until("all nodes vote", all_vote)
+    await cluster.until_all_vote(old)
     await keep(old, "a", "begin")
     for name in cluster.ports:
         await start(name, NEW)
