@@ -80,7 +80,7 @@ class Clients:
         for mode, port in ports.items():
             self.channels[mode] = await self.pools[mode].get_connection(f"http://{HOST}:{port}")
             await self.run(mode, 1, 0.01)
-        for stats in self.channels[OFF]._endpoint.calls.methods.values():
+        for stats in self.channels[OFF]._endpoint.durations._stats.methods.values():
             stats.latency = Silent()  # type: ignore[assignment]
 
     async def run(self, mode: str, in_flight: int, seconds: float) -> dict[str, float]:
