@@ -7,6 +7,7 @@ import os
 import socket
 import sys
 from importlib.metadata import distributions
+from importlib.util import find_spec
 
 import pytest
 
@@ -35,6 +36,7 @@ asyncio_loop = pytest.mark.skipif("config.option.uvloop", reason="it needs Pytho
 signals = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no signals to send, such as SIGTERM and SIGSTOP")
 fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system can neither fork nor replace a process")
 unix_sockets = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="this Python has no Unix sockets")
+zstd = pytest.mark.skipif(find_spec("_zstd") is None, reason="this Python has no zstd")
 ipv6 = pytest.mark.skipif(not _has_ipv6(), reason="loopback has no IPv6")
 posix_files = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no modes, owners, FIFOs or links for every user")
 shell = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no POSIX shell, and no pseudo-terminals")

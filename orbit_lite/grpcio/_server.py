@@ -34,6 +34,7 @@ from orbit_lite.rpc.endpoint import _shown
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.driven import DrivenServer, DrivenServerCall
+from orbit_lite.rpc.wire.compression import ZSTD
 from orbit_lite.rpc.wire.errors import ResourceExhausted, StatusReply, Unimplemented, UnknownError
 
 _SHAPES = {tuple(shape): (shape, shape.name.lower()) for shape in Cardinality}
@@ -101,6 +102,8 @@ class BaseServer:
         )
         enabled = options.number("compression_enabled_algorithms_bitset", 7)
         self._disabled = {encoding_of(one) for one in api.Compression if not enabled >> one & 1}
+        if self._disabled:  # the program has listed what it allows, and zstd has no bit
+            self._disabled.add(ZSTD)
         options.check_rest()
         self.add_generic_rpc_handlers(handlers or ())
 

@@ -41,7 +41,7 @@ class ClientOptions(TypedDict, total=False):
     """Is sent with every call. A call's own `authorization` replaces the client's. Another value for any other name
     raises MetadataError, except for W3C's trace headers."""
     compression: str | None
-    """With "gzip", requests are compressed, which Orbit-RS does not accept."""
+    """With "gzip" or "zstd", requests are compressed, which Orbit-RS does not accept."""
     wait_for_ready: bool
     """If True, calls wait for an unreachable server until their deadline, instead of failing."""
     interceptors: Sequence[Interceptor]

@@ -81,7 +81,7 @@ class Target:
         self._max_result_size = LARGEST_MESSAGE
         #: The service config's fields, by the settings whose limits they have lowered.
         self._lowered: dict[str, str] = {}
-        self.packed: bool | str = check_compression(options.get("compression")) is not None
+        self.packed: bool | str = check_compression(options.get("compression")) or False
         self.interceptors = options.get("interceptors", ())
         #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.
         self.make_call: Callable[..., Any] | None = None

@@ -12,7 +12,7 @@ from collections import deque
 from io import BytesIO
 from weakref import WeakValueDictionary
 
-from orbit_lite.rpc.wire.compression import STEP, decompress
+from orbit_lite.rpc.wire.compression import GZIP, STEP, decompress
 
 #: Bytes that are unpacked in one turn of the event loop: about a millisecond of work.
 TURN = STEP
@@ -74,14 +74,14 @@ class Unpacker:
             turns = _turns[id(loop)] = _Turns(loop)
         self._turns = turns
 
-    async def unpack(self, packed: bytes, max_size: int) -> bytes:
+    async def unpack(self, packed: bytes, max_size: int, encoding: str = GZIP) -> bytes:
         """Decompress a message, and return its bytes.
 
         Raises ResourceExhausted if the result is larger than `max_size` bytes, and Internal if `packed` is damaged.
         """
         content = BytesIO()  # unlike a join of pieces, it needs no second copy
         async with self._lock:
-            steps = decompress(packed, max_size)
+            steps = decompress(packed, max_size, encoding)
             while True:
                 await self._turns.take()
                 piece = next(steps, None)

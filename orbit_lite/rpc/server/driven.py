@@ -106,7 +106,7 @@ class DrivenServer(Server):
         max_send: int,
     ) -> None:
         super().__init__([], config=config, count=False)
-        served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), max_receive, packed=False)
+        served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), max_receive)
         served.frame = partial(frame_message, max_size=max_send, apart=True)
         self._routes = _AnyPath({"": Route(served.method, cast(Any, handler), served=served)})
         self._calls.make_call = DrivenServerCall

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from typing import Any
 
 from orbit_lite.rpc.log_limit import LogLimit
@@ -34,7 +34,7 @@ class ServedMethod:
     Args:
         max_size: the largest request, in bytes.
         max_send_size: the largest reply, except for the results of actors. None means `max_size`.
-        packed: whether replies may be compressed.
+        encodings: those in which replies may be compressed, the best first.
         stats: counts the method's calls, and measures its messages. None keeps no statistics.
         threads: where `in_thread` runs the method. None takes the threads that the whole process shares.
     """
@@ -43,10 +43,10 @@ class ServedMethod:
         "_failure_log",
         "decode",
         "frame",
-        "frame_packed",
         "max_send_size",
         "max_size",
         "method",
+        "packers",
         "stats",
         "threads",
     )
@@ -57,7 +57,7 @@ class ServedMethod:
         max_size: int,
         *,
         max_send_size: int | None = None,
-        packed: bool,
+        encodings: Iterable[str] = (),
         stats: MethodStats | None = None,
         threads: Threads | None = None,
     ) -> None:
@@ -75,8 +75,15 @@ class ServedMethod:
         largest = LARGEST_MESSAGE if method.path in RESULT_PATHS else self.max_send_size
         #: Encodes a reply and adds its prefix.
         self.frame: Callable[[object], Framed] = framer(write, largest, record=record)
-        #: The same for callers that accept compressed messages, or None if this server does not compress.
-        self.frame_packed = framer(write, largest, packed=True, record=record) if packed else None
+        #: The same for callers that accept compressed messages, by encoding.
+        self.packers = {encoding: framer(write, largest, packed=encoding, record=record) for encoding in encodings}
+
+    def encoding_for(self, accepted: Container[str]) -> str:
+        """Return the best encoding of `packers` that a caller accepts, or "" if there is none."""
+        for encoding in self.packers:
+            if encoding in accepted:
+                return encoding
+        return ""
 
     def sort_in(self) -> None:
         """Add the recently recorded message sizes to the method's histograms, if enough of them have piled up.

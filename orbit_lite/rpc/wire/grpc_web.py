@@ -10,7 +10,7 @@ from base64 import b64decode
 from collections.abc import Iterable
 
 from orbit_lite.errors import OrbitError, quote
-from orbit_lite.rpc.wire.compression import HAS_GZIP, decompress
+from orbit_lite.rpc.wire.compression import GZIP, can_decompress, decompress
 from orbit_lite.rpc.wire.framing import PREFIX
 from orbit_lite.rpc.wire.metadata import Headers
 
@@ -36,15 +36,17 @@ class ResponseReader:
     """Splits the body of a response into its messages and its trailers. It buffers no message.
 
     Attributes:
+        encoding: that of the trailers, if they are compressed.
         trailers: None until they are complete. Bytes after them are ignored.
         problem: why the trailers cannot be read, if so. The messages before them are valid.
     """
 
-    __slots__ = ("_missing", "_rest", "problem", "trailers")
+    __slots__ = ("_missing", "_rest", "encoding", "problem", "trailers")
 
     def __init__(self) -> None:
         self._missing = 0  # bytes that the current message lacks
         self._rest = b""  # an incomplete prefix, or incomplete trailers
+        self.encoding = GZIP
         self.trailers: Headers | None = None
         self.problem: str | None = None
 
@@ -68,9 +70,9 @@ class ResponseReader:
         return data[:at]
 
     def _read_trailers(self, flags: int, block: bytes) -> None:
-        if flags == TRAILERS | COMPRESSED and HAS_GZIP:
+        if flags == TRAILERS | COMPRESSED and can_decompress(self.encoding):
             try:
-                block = b"".join(decompress(block, MAX_HEADERS))
+                block = b"".join(decompress(block, MAX_HEADERS, self.encoding))
             except OrbitError as error:
                 self.problem = f"the trailers cannot be read: {error.message}"
                 return

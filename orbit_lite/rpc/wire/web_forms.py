@@ -15,7 +15,7 @@ from typing import cast
 
 from orbit_lite.errors import Status
 from orbit_lite.http2.fields import HeaderBlock
-from orbit_lite.rpc.wire.compression import GZIP, IDENTITY
+from orbit_lite.rpc.wire.compression import IDENTITY
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.rpc.wire.framing import PREFIX
 from orbit_lite.rpc.wire.grpc_web import COMPRESSED, GRPC_WEB, Base64Reader, trailers_frame
@@ -204,7 +204,7 @@ class ConnectUnary(Connect):
             if status is not Status.OK:
                 return _HTTP_STATUS[status], (("content-type", "application/json"), *fields), _dump(error)
         if data[0] == COMPRESSED:
-            fields += ((self.encoding_header, GZIP),)
+            fields += ((self.encoding_header, dict(head)["grpc-encoding"]),)
         return 200, (("content-type", self._content_type), *fields), data[PREFIX.size :]
 
 

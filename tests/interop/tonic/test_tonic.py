@@ -12,8 +12,12 @@ import pytest
 from orbit_lite import AddressableReference, Executed, NodeId, OrbitClient, OrbitNode, Server, TransactionAborted, actor
 from orbit_lite.errors import LeaseExpired
 from orbit_lite.model import AppendEntriesResponse, VoteRequest, VoteResponse
+from orbit_lite.rpc import Channel, ServerConfig, Unimplemented
 from orbit_lite.services import OrbitConnectionService, OrbitHealthService, OrbitTransactionService, start_raft_server
 from orbit_lite.storage import MemoryLogStore
+from orbit_proto.orbit import shared
+from relay import Relay
+from tests import needs
 
 # The first test waits for the build.
 pytestmark = [pytest.mark.server, pytest.mark.timeout(1200)]
@@ -41,8 +45,8 @@ def tonic(peer):
 
 
 @pytest.fixture
-def url(peer):
-    with subprocess.Popen([peer, "serve"], stdout=subprocess.PIPE, text=True) as server:
+def url(peer, request):
+    with subprocess.Popen([peer, "serve", *getattr(request, "param", ())], stdout=subprocess.PIPE, text=True) as server:
         yield server.stdout.readline().strip()
         server.kill()
 
@@ -171,3 +175,46 @@ async def test_enlist_names_the_service_that_it_lacks(url, tmp_path):
     async with node_beside(url, data_dir=tmp_path) as node:
         with pytest.raises(TransactionAborted, match="TransactionService"):
             await node.transact(enlist)
+
+
+# ---------------------------------------------------------------- zstd
+
+#: The arguments of a call. Only zstd can make them small here, since this tonic has no gzip.
+LONG = json.dumps(["tea " * 20_000])
+
+
+@needs.zstd
+async def test_its_client_sends_and_gets_zstd(tonic):
+    class Echo:
+        async def handle(self, request, **_):
+            return request.arguments
+
+    service = OrbitConnectionService(NodeId("lite"), Echo())
+    async with Server([service], config=ServerConfig(compression="zstd")) as server:
+        await server.start("127.0.0.1", 0)
+        async with Relay(server.port) as relay:
+            assert await tonic("zstd", relay.port, "echo", LONG, "echo", "[1]") == [LONG, "[1]", "lite"]
+        assert await tonic("stream", server.port, "echo", LONG) == [LONG, "lite"]
+    assert max(relay.to_server.carried, relay.to_client.carried) < len(LONG) / 10
+
+
+async def echo_in_zstd(port):
+    request = shared.InvocationRequestProto(method="echo", arguments=LONG)
+    message = shared.MessageProto(content=shared.MessageContentProto(invocation_request=request))
+    async with Channel("127.0.0.1", port, compression="zstd") as channel:
+        [reply] = [reply async for reply in shared.ConnectionServiceStub(channel).open_stream([message])]
+    return reply.content.invocation_response.value
+
+
+@needs.zstd
+@pytest.mark.parametrize("url", [["zstd"]], indirect=True)
+async def test_its_server_gets_and_sends_zstd(url):
+    async with Relay(int(url.rpartition(":")[2])) as relay:
+        assert await echo_in_zstd(relay.port) == LONG
+    assert max(relay.to_server.carried, relay.to_client.carried) < len(LONG) / 10
+
+
+@needs.zstd
+async def test_its_server_without_zstd_says_so(url):
+    with pytest.raises(Unimplemented, match="zstd"):
+        await echo_in_zstd(int(url.rpartition(":")[2]))

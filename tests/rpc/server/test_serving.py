@@ -43,6 +43,7 @@ from orbit_lite.rpc import (
     current_deadline,
     deadline_scope,
 )
+from orbit_lite.rpc.wire.zstd import HAS_ZSTD
 from tests import needs
 from tests.rpc.web.hosting import both_carriers
 
@@ -224,7 +225,10 @@ async def test_what_is_no_grpc_request_gets_an_http_status(
             {"grpc-status": "12", "grpc-message": "unknown method /test.Echo/Nothing"},
         ),
         (changed(":path", "/unknown.Service/Call"), {"grpc-status": "12"}),
-        ([*REQUEST, ("grpc-encoding", "br")], {"grpc-status": "12", "grpc-accept-encoding": "identity,deflate,gzip"}),
+        (
+            [*REQUEST, ("grpc-encoding", "br")],
+            {"grpc-status": "12", "grpc-accept-encoding": "identity,deflate,gzip" + ",zstd" * HAS_ZSTD},
+        ),
         ([*REQUEST, ("grpc-timeout", "1x")], {"grpc-status": "13"}),
         ([*REQUEST, ("grpc-timeout", "0S")], {"grpc-status": "4"}),
         ([*REQUEST, ("x", "y" * 17_000)], {"grpc-status": "8"}),

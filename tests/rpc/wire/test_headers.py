@@ -24,6 +24,7 @@ from orbit_lite.rpc.wire.headers import (
     trailer_headers,
 )
 from orbit_lite.rpc.wire.metadata import Headers, Metadata
+from orbit_lite.rpc.wire.zstd import HAS_ZSTD
 
 KNOWN = {"/s.S/M": object()}
 GOOD: Headers = (
@@ -115,9 +116,9 @@ def test_an_unknown_encoding_is_answered_with_those_that_are_known() -> None:
     with pytest.raises(StatusRefusal) as caught:
         read_request(block([*GOOD, ("grpc-encoding", "br")]), KNOWN)
     assert caught.value.status is Status.UNIMPLEMENTED
-    assert ("grpc-accept-encoding", "identity,deflate,gzip") in RESPONSE_HEAD
+    assert ("grpc-accept-encoding", "identity,deflate,gzip" + ",zstd" * HAS_ZSTD) in RESPONSE_HEAD
     head = read_request(block([*GOOD, ("grpc-encoding", "gzip"), ("grpc-accept-encoding", "deflate, gzip")]), KNOWN)
-    assert (head.encoding, head.accepts_gzip) == ("gzip", True)
+    assert (head.encoding, head.accepted) == ("gzip", ("gzip",))
     assert head.path == "/s.S/M"
 
 

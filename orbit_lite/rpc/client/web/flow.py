@@ -16,6 +16,7 @@ from orbit_lite.rpc.link.carrier import WINDOW, Carrier, Flow, deliver
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.wire.compression import ZSTD
 from orbit_lite.rpc.wire.grpc_web import GRPC_WEB, UNBUFFERED, ResponseReader
 from orbit_lite.rpc.wire.headers import CONTENT_TYPE, is_error_page, read_outcome
 from orbit_lite.rpc.wire.metadata import Headers, encode_message
@@ -141,6 +142,8 @@ class ClientFlow(Flow):
     def on_head(self, status: int, fields: Headers) -> None:
         """Take the response's status and headers."""
         self._head = _block(((":status", str(status)), *fields))
+        if ("grpc-encoding", ZSTD) in self._head.fields:
+            self._reader.encoding = ZSTD
         if self.stream is not None and "grpc-status" not in dict(fields):  # else they are trailers if no body follows
             self._pass_head(self.stream, ends=False)
 

@@ -2,12 +2,16 @@
 
 use crate::{message, Content, Outcome};
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::codec::CompressionEncoding::Zstd;
 
 /// Open the stream, which waits for the response's headers, and only then send the calls, one at a time.
-pub async fn stream(url: String, calls: &[&str]) -> Outcome {
+pub async fn stream(url: String, calls: &[&str], zstd: bool) -> Outcome {
     use crate::shared::{connection_service_client::ConnectionServiceClient, *};
 
     let mut client = ConnectionServiceClient::connect(url).await?;
+    if zstd {
+        client = client.send_compressed(Zstd).accept_compressed(Zstd);
+    }
     let (requests, unsent) = tokio::sync::mpsc::unbounded_channel();
     let mut replies = client.open_stream(UnboundedReceiverStream::new(unsent)).await?.into_inner();
     for (id, call) in (1..).zip(calls.chunks(2)) {

@@ -4,6 +4,7 @@ use crate::shared::{connection_service_server::*, *};
 use crate::{message, Content, Outcome};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio_stream::StreamExt;
+use tonic::codec::CompressionEncoding::Zstd;
 use tonic::transport::{server::TcpIncoming, Server};
 use tonic::{codegen::BoxStream, Request, Response, Status, Streaming};
 
@@ -48,8 +49,12 @@ impl ConnectionService for Actors {
     }
 }
 
-pub async fn serve() -> Outcome {
+pub async fn serve(zstd: bool) -> Outcome {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse()?)?.with_nodelay(Some(true));
+    let mut service = ConnectionServiceServer::new(Actors);
+    if zstd {
+        service = service.send_compressed(Zstd).accept_compressed(Zstd);
+    }
     println!("http://{}", incoming.local_addr()?);
-    Ok(Server::builder().serve_with_incoming(ConnectionServiceServer::new(Actors), incoming).await?)
+    Ok(Server::builder().serve_with_incoming(service, incoming).await?)
 }
