@@ -7,9 +7,10 @@ import ipaddress
 import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from functools import lru_cache
 from pathlib import Path
 from typing import IO
+
+from orbit_lite._base.caches import lru_cache
 
 #: Most bytes of a file with settings or a password. Real ones have a few KB; a larger one was named by mistake.
 SETTINGS_LIMIT = 1 << 20

@@ -7,10 +7,10 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID, uuid4
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors import workflows
 from orbit_lite.actors.calls.routing import refuse_key
 from orbit_lite.actors.definition import check_names

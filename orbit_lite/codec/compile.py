@@ -21,6 +21,7 @@ from typing import Any
 
 import betterproto
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
@@ -48,15 +49,15 @@ class Codec:
         self.cls = cls
         plan_of(cls)  # raises for a class that is no message
 
-    @functools.cached_property
+    @cached_property
     def encode(self) -> Encoder:
         return _compiled("encode", *encoder_source(plan_of(self.cls)))
 
-    @functools.cached_property
+    @cached_property
     def decode(self) -> Reader:
         return _compiled("decode", *decoder_source(plan_of(self.cls)))
 
-    @functools.cached_property
+    @cached_property
     def store(self) -> Callable[..., None]:
         """A function that sets a codec.Message's fields as `__init__` does, but does not call `__post_init__`."""
         return constructor_of(self.cls, plan_of(self.cls), hook=False)

@@ -16,10 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
 from itertools import accumulate, islice
 from typing import Any, NamedTuple
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.codec.errors import CodecLimits
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of
 from orbit_lite.codec.scalars import SCALARS

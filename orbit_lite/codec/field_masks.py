@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any
 
 import betterproto
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.codec._json.messages import name_of
 from orbit_lite.codec._json.tables import WRAPPERS
 from orbit_lite.codec.binary import decode_into, encode

@@ -20,9 +20,9 @@ import binascii
 import re
 import struct
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.converters.json_text import dump_json, load_json_strictly
 from orbit_lite.converters.presence import domain
 from orbit_lite.errors import ConfigurationError, ConversionError, ParseError, quote

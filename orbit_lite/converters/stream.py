@@ -9,10 +9,10 @@ actors.py does the same for `orbit.lite.Actors`. tests/converters/test_stream.py
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Final
 
 from orbit_lite import codec
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import FAST
 from orbit_lite.codec.wire import Fault, read_int64, read_length, varint
 from orbit_lite.converters.messages import InvocationRequestConverter, MessageConverter

@@ -11,9 +11,9 @@ moves about twice as many actors as it must.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
 from hashlib import blake2b
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.model import AddressableReference, NodeId
 
 #: Up to this many hosts, all are scored.

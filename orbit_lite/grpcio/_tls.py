@@ -6,9 +6,9 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.runtime.host import ssl
 from orbit_lite._base.system import IS_PYODIDE
 from orbit_lite._base.system.tls import load_key, load_roots, why_unusable

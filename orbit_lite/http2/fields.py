@@ -20,10 +20,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
 from struct import Struct
 from typing import Any, Generic, TypeVar
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import FAST
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.frames import HEADERS

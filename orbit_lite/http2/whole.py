@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
 from struct import Struct
 from typing import Any, TypeAlias
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import FAST
 from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
 from orbit_lite.http2.events import Event, RequestsReceived, ResponsesReceived, Run

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.identifiers import AddressableReference, Int32Key, Int64Key, Key, NoKey, StringKey
 

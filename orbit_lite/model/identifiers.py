@@ -11,9 +11,10 @@ from binascii import crc32
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import lru_cache, total_ordering
+from functools import total_ordering
 from typing import Any, ClassVar, TypeVar
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ParseError, quote
 
 _Kind = TypeVar("_Kind")

@@ -12,11 +12,11 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import quote as percent_encoded
 from urllib.parse import unquote
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.identifiers import DEFAULT_NAMESPACE, NodeId
 

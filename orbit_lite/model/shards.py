@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
 from typing import Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.identifiers import AddressableReference, NodeId
 

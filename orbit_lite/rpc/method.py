@@ -5,10 +5,10 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
-from functools import lru_cache
 from operator import attrgetter
 from typing import NamedTuple, Protocol
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.rpc.wire.serialization import encoder
 
 

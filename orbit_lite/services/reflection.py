@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from functools import cached_property
 from importlib.resources import files
 from typing import Any, NamedTuple
 
 import betterproto
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.codec.descriptors import DescriptorError, DescriptorPool, ProtoFile, Symbol
 from orbit_lite.errors import Status, quote
 from orbit_lite.rpc.server.routes import Servable

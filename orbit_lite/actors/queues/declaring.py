@@ -6,10 +6,10 @@ import math
 from binascii import crc32
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
-from functools import lru_cache
 from typing import Any, Final, TypedDict, cast
 from uuid import UUID
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.model.json_values import json_copy
 from orbit_lite.actors.model.limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.actors.values.methods import Method

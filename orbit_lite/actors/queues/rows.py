@@ -18,10 +18,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.queues.declaring import MAX_PRIORITY, Limits
 from orbit_lite.actors.queues.rates import Starts
 from orbit_lite.actors.runs.links import Ticket

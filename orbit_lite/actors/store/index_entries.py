@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Sequence
-from functools import lru_cache
 from heapq import merge
 from itertools import chain, filterfalse
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.store.layers import OVERHEAD, Layers, Position, Recent, SortedKeys
 from orbit_lite.errors import quote
 from orbit_lite.model.records import Change

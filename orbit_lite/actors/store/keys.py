@@ -35,11 +35,12 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
-from functools import lru_cache, partial
+from functools import partial
 from types import NoneType
 from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.base import misfit
 from orbit_lite.actors.values.build import members_of
 from orbit_lite.actors.values.fields import hint_of

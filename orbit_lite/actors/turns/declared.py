@@ -13,9 +13,10 @@ import json
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from typing import Annotated, Any, get_args, get_origin
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.actors.model.limits import LONGEST_ROW_KEY
 from orbit_lite.actors.state import BadState, StateType, as_field
 from orbit_lite.actors.store.keys import Keys, has_kinds, keys_of, value_of

@@ -13,11 +13,11 @@ import logging
 import sys
 from collections import defaultdict
 from dataclasses import dataclass
-from functools import lru_cache
 from textwrap import dedent
 from types import CodeType
 from weakref import ref
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.turns.declared import Misuse
 from orbit_lite.actors.turns.tracking import HAS_COUNTS
 

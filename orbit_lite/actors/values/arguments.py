@@ -14,10 +14,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, TypeGuard
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.model.json_values import (
     HIGH,
     LOW,

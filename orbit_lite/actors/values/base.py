@@ -9,9 +9,9 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from enum import Enum
-from functools import cached_property
 from typing import Any, NamedTuple
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.actors.values.plain import Misfit, name_of, shown
 from orbit_lite.errors import SerializationError, quote
 

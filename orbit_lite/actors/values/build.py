@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum
-from functools import cache, lru_cache
+from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeVar, Union, get_args, get_origin
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.base import Converter, Load, Run
 from orbit_lite.actors.values.changes.members import narrowing
 from orbit_lite.actors.values.changes.stamps import BLANK, cut, word_for

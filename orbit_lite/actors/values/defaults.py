@@ -19,11 +19,12 @@ from contextlib import suppress
 from dataclasses import MISSING
 from datetime import timedelta
 from enum import Enum
-from functools import lru_cache, partial
+from functools import partial
 from types import CodeType, FunctionType, NoneType
 from typing import Any, get_origin
 
 from orbit_lite._base.annotations import annotations_of
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.values.fields import (
     Field,

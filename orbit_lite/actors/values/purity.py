@@ -12,11 +12,11 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from enum import EnumType
-from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite.actors.values.fields import fields_of, hooks_of, is_message, is_record, users_function
 from orbit_lite.actors.values.methods import instructions

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from functools import lru_cache, partial
+from functools import partial
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import IS_KNOWN_PYTHON
 from orbit_lite.actors.values.methods import disassemble
 

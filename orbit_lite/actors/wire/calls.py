@@ -9,12 +9,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, TypeVar
 
 import betterproto
 
 from orbit_lite import codec
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import FAST
 from orbit_lite.codec.plan import raw_state
 from orbit_lite.codec.wire import ONE_BYTE, varint

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from functools import lru_cache
 from typing import Any, TypedDict, Union, cast
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.model.limits import DEEPEST_VALUE
 from orbit_lite.errors import SerializationError

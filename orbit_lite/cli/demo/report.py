@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.cli.demo.money import format_cents
 from orbit_lite.cli.demo.play import Result
 from orbit_lite.cli.demo.rows import Sheet, Transfer

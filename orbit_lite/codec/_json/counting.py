@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import lru_cache
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.codec._json.tables import origin_of, table_of
 from orbit_lite.codec.counting import count_unnamed, exceeds, is_enum_list, starts_of, weight_of
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of

@@ -8,12 +8,12 @@ from __future__ import annotations
 import dataclasses
 import warnings
 from collections.abc import Callable, Mapping
-from functools import cached_property, lru_cache
 from itertools import takewhile
 from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite._base.caches import cached_property, lru_cache
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import CodecLimits
 from orbit_lite.codec.plan import FieldPlan, is_sent, plan_of, raw_state

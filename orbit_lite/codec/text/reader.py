@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.codec._json.extensions import KnownExtension, known_extensions
 from orbit_lite.codec._json.messages import LIMITS, MAX_DEPTH, JsonError, Types, class_of_url, name_of, no_such_field
 from orbit_lite.codec._json.tables import origin_of

@@ -5,9 +5,9 @@ from __future__ import annotations
 import binascii
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any, Final, NamedTuple
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.directory.documents import LONGEST_LEASE_MS, dump, info_from_json, info_to_json, integer, text
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import NodeId, NodeInfo

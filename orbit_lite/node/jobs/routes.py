@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from functools import cached_property
 from typing import Any, NamedTuple, TypeVar, cast
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite._base.runtime.blocking import refuse_coroutines, refuse_outside_cells
 from orbit_lite.actors.call import current_call
 from orbit_lite.actors.ports import ActorCaller

@@ -10,9 +10,10 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Container, Iterator
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.idempotency import with_launcher
 from orbit_lite.actors.store.answers import without_holder
 from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, Status, UniqueViolation, quote

@@ -13,12 +13,13 @@ import enum
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
-from functools import cache, lru_cache
+from functools import cache
 from importlib import import_module
 from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import Any, Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import Executed, OrbitError, SerializationError, Status, kind_of, quote
 from orbit_lite.model import AddressableReference, Key, KeyKind
 

@@ -18,9 +18,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.ports import LogStore

@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from functools import cached_property
 from typing import NamedTuple
 
 from grpclib.const import Status as GrpclibStatus
 from grpclib.exceptions import GRPCError
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.errors import (
     OUTAGE_METADATA,
     AuthenticationError,

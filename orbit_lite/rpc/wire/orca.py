@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
-from functools import lru_cache
 
 import betterproto
 
 from orbit_lite import codec
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import SerializationError
 
 #: Trailing metadata with the report of one call.

@@ -8,13 +8,14 @@ use it to forward messages.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, NamedTuple
 
 import betterproto
 import grpclib.const  # noqa: F401  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.kinds import wrong_kind
 from orbit_lite.codec import binary
 from orbit_lite.codec.plan import names_apart

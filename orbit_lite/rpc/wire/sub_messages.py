@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any
 
 import betterproto
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.codec.binary import checking_decoder_of
 from orbit_lite.codec.counting import harmless_size, has_too_many
 from orbit_lite.rpc.wire.errors import ResourceExhausted

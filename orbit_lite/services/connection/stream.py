@@ -23,11 +23,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from functools import cached_property, partial
+from functools import partial
 from time import monotonic
 from typing import Any
 
 from orbit_lite._base.background import create_task, spawn
+from orbit_lite._base.caches import cached_property
 from orbit_lite.converters import MessageContentConverter
 from orbit_lite.converters.presence import fields, int64, required
 from orbit_lite.converters.stream import (

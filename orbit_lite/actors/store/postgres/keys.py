@@ -8,9 +8,9 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterable
-from functools import lru_cache
 from typing import Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.store.index_entries import entries_of, reservations_of, signatures_of
 from orbit_lite.model.actor_text import key_of
 

@@ -7,8 +7,9 @@ Rows that must be read at one moment, such as the scheduled calls of one actor, 
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Any, Final, NamedTuple
+
+from orbit_lite._base.caches import lru_cache
 
 #: Bytes after which a reply ends.
 _REPLY_BYTES: Final = 2_000_000

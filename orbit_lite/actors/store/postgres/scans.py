@@ -7,9 +7,9 @@ depends only on the kinds of scans.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.store.postgres.keys import DIGEST
 from orbit_lite.actors.store.postgres.schema import SAVED
 from orbit_lite.model.rows import PAGE_BYTES, PAGE_ITEMS

@@ -13,9 +13,9 @@ import logging
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ConfigurationError, quote
 
 _log = logging.getLogger("orbit_lite.records")

@@ -18,10 +18,11 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable
 from contextvars import ContextVar
-from functools import lru_cache
 from hashlib import sha256
 from itertools import repeat
 from typing import Final
+
+from orbit_lite._base.caches import lru_cache
 
 #: The stamp that says nothing about a value. An empty stamp also says nothing, but with it a value that may or may not
 #: have had an upgrade is refused.

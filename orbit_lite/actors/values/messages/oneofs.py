@@ -10,9 +10,9 @@ That has two causes:
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import lru_cache
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.base import STATE, Run
 from orbit_lite.actors.values.changes.stamps import on_doubt
 from orbit_lite.actors.values.messages.schema import fields_by_name, is_saved_default, is_well_known

@@ -10,11 +10,11 @@ data, although only a name has changed.
 from __future__ import annotations
 
 from collections.abc import Collection
-from functools import lru_cache
 from typing import Any
 
 from betterproto.casing import safe_snake_case
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.base import Gap, Run
 from orbit_lite.actors.values.changes.stamps import on_doubt
 from orbit_lite.actors.values.messages.schema import fields_by_name, is_saved_default, is_well_known, load_exactly

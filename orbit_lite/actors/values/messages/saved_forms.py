@@ -16,11 +16,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 from contextlib import suppress
-from functools import cached_property
 from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.actors.values.base import Load, Run, Trial, placed
 from orbit_lite.actors.values.changes.stamps import BLANK, DATACLASS_STRUCT
 from orbit_lite.actors.values.changes.unknown import UNKNOWN

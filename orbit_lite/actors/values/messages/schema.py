@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import lru_cache
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.fields import is_message
 from orbit_lite.actors.values.messages.protobuf import ProtobufCodec
 from orbit_lite.codec._json.messages import known_class

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cached_property
 from typing import Any, cast
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.actors.call import ActorCall, current_call
 from orbit_lite.actors.calls import serving
 from orbit_lite.actors.calls.parameters import bind

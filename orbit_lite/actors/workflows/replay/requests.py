@@ -10,10 +10,10 @@ import enum
 from collections.abc import Callable, Mapping
 from contextvars import Context
 from dataclasses import dataclass, field
-from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.actors.runs.states import StepKind
 from orbit_lite.actors.values.forms import Form

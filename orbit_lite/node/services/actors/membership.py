@@ -20,9 +20,9 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import lru_cache
 from typing import Any, Final, cast
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ClusterError, ConfigurationError, ParseError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeView
 from orbit_lite.model.formats import MEMBERSHIP_TAG, TO_METADATA

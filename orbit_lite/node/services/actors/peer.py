@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable
 from copy import copy
 from dataclasses import replace
-from functools import cached_property
 from time import monotonic
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite.actors.calls.routing import refuse_key, refuse_repeat
 from orbit_lite.actors.values.arguments import parse_arguments, render_arguments
 from orbit_lite.actors.wire.calls import read_call, write_result

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import suppress
-from functools import lru_cache
 from typing import cast
 
 import h11
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import quote
 from orbit_lite.rpc.client.web.flow import ClientFlow, web_request
 from orbit_lite.rpc.endpoint import Endpoint

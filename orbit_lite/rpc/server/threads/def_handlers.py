@@ -6,12 +6,13 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from functools import lru_cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import grpclib.const  # first, as in betterproto, or two importing threads can deadlock
 from grpclib.exceptions import GRPCError
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import lru_cache
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.wire.metadata import Headers
 

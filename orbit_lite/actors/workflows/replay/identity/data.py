@@ -22,12 +22,13 @@ from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
 from dataclasses import MISSING
 from enum import Enum
-from functools import lru_cache, partial
+from functools import partial
 from itertools import islice
 from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.new_types import DICTS, FROZEN_DICTS, SENTINELS, TEMPLATES
 from orbit_lite.actors.workflows.replay.identity.arguments import TEXT_TYPES, actor_of, digest_of
 from orbit_lite.actors.workflows.replay.identity.objects import Layout, layout_of

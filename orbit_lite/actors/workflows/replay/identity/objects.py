@@ -7,10 +7,10 @@ and reads attributes where Python stores them.
 from __future__ import annotations
 
 from dataclasses import MISSING, dataclass
-from functools import lru_cache
 from types import MemberDescriptorType
 from typing import Any
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.fields import fields_of, is_message, is_record
 
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})

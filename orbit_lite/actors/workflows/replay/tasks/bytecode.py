@@ -24,10 +24,10 @@ from __future__ import annotations
 
 import dis
 from collections.abc import Iterator
-from functools import lru_cache
 from types import CodeType
 from typing import Any, NamedTuple
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.actors.values.methods import disassemble
 
 #: From Python 3.14 on, END_ASYNC_FOR has a target, but never jumps to it.

@@ -1,0 +1,73 @@
+"""`cached_property` and `lru_cache` without locks. The library uses these, and never those of `functools`.
+
+On Python 3.11, all instances share the lock of a `functools.cached_property`. On PyPy, `functools.lru_cache` has a lock
+too. If one thread forks while another holds such a lock, the child waits for it for ever. Where `functools` has no
+lock, these names are its own. `functools.cache` never has one.
+"""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+__all__ = ["cached_property", "lru_cache"]
+
+#: Stands between the positional and the keyword arguments in a key.
+_KEYWORDS = object()
+
+
+class _CachedProperty(functools.cached_property[Any]):
+    """The `cached_property` of Python 3.12: two threads may both compute the value."""
+
+    def __get__(self, instance: object, owner: type[Any] | None = None) -> Any:
+        if instance is None:
+            return self
+        value = self.func(instance)
+        instance.__dict__[self.attrname] = value
+        return value
+
+
+def _lru_cache(maxsize: Any = 128) -> Any:
+    """Return a decorator that keeps the results of a function's last `maxsize` calls."""
+    if callable(maxsize):  # the decorator was written without arguments
+        return _with_lru_cache(maxsize, 128)
+    return lambda function: _with_lru_cache(function, maxsize)
+
+
+def _with_lru_cache(function: Callable[..., object], maxsize: int) -> Any:
+    results: OrderedDict[object, object] = OrderedDict()  # each operation is atomic, and any order of them is harmless
+
+    def cached(*args: object, **kwargs: object) -> object:
+        key: object = args
+        if kwargs:
+            key = (*args, _KEYWORDS, *kwargs.items())
+        elif len(args) == 1 and (type(args[0]) is str or type(args[0]) is int):
+            key = args[0]  # as in `functools`, which therefore keeps 1 apart from True
+        try:
+            results.move_to_end(key)
+            return results[key]
+        except KeyError:
+            pass
+        result = function(*args, **kwargs)
+        results[key] = result
+        if len(results) > maxsize:
+            with suppress(KeyError):  # another thread has emptied the cache
+                results.popitem(last=False)
+        return result
+
+    wrapper: Any = functools.update_wrapper(cached, function)
+    wrapper.cache_clear = results.clear
+    wrapper.cache_info = lambda: SimpleNamespace(maxsize=maxsize, currsize=len(results))
+    return wrapper
+
+
+if TYPE_CHECKING:
+    from functools import cached_property, lru_cache
+else:
+    cached_property = functools.cached_property if sys.version_info >= (3, 12) else _CachedProperty
+    lru_cache = functools.lru_cache if sys.implementation.name == "cpython" else _lru_cache
