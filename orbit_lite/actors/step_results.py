@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from orbit_lite._base.new_types import DICTS
 from orbit_lite.actors.model.json_values import as_builtin, json_copy, parse_result, render_json
-from orbit_lite.actors.model.unknown_fields import has_unknown
+from orbit_lite.actors.model.unknown_fields import UNKNOWN_FIELDS, has_unknown
 from orbit_lite.actors.values.arguments import MAX_DEPTH
 from orbit_lite.actors.values.base import RESULT, Run, refused
 from orbit_lite.actors.values.forms import Form
@@ -87,6 +87,15 @@ def read_step_result(text: str, notes: str, form: Form | None, name: str, stamp:
         return form.plain.check(value)
     except Misfit as error:
         raise refused(name, error) from error
+
+
+def only_known_fields(text: str, notes: str) -> tuple[str, str]:
+    """Return the two lines of a step's result without the unknown fields of its messages."""
+    if "\t" in text and has_unknown(value := parse_result(text)):
+        text = write_json(value)
+    if UNKNOWN_FIELDS in notes:
+        notes = write_json([[note, paths] for note, paths in parse_strictly(notes) if UNKNOWN_FIELDS not in note])
+    return text, notes
 
 
 def _with_floats(value: Any, paths: list[list[str | int]]) -> Any:

@@ -141,6 +141,7 @@ def depot_of(kind: Any) -> tuple[Any, Any]:
             echoes = [await self.context.step("echo", echo, value) for _ in range(2)]
             await self.context.step("put", whole.put, value)
             called = await self.context.step("get", whole.get)
+            await self.context.step("weigh", len, bytes(called) + bytes(echoes[0]) + bytes(value))
             if not waits:
                 return [value]
             signal = await self.context.wait("first", type=kind)

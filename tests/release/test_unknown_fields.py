@@ -16,6 +16,8 @@ RELEASE = "2f2db5f3"
 PROGRAM = "releases.newer_clients"
 #: The places that a client fills or reads at the time of `fetch`.
 SENT = {"argument", "stream"}
+#: The places that keep them only once the upgrade is finished.
+IN_RUNS = {"run's argument", "run's result", "step", "call in a step", "signal"}
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +57,7 @@ def test_the_clients_and_the_data_of_each_release_fit_the_node_of_the_other(serv
         call(old, "fetch", "by the new")
         for key in "small", "large", "small, for the way back", "large, for the way back":
             call(None, "store", key)
-        assert call(None, "fetch", "small") == set()
+        assert call(None, "fetch", "small") == IN_RUNS
         assert call(old, "fetch", "large") >= SENT
     with serving(old) as call:
         assert call(None, "fetch", "small, for the way back") >= SENT

@@ -92,7 +92,7 @@ class RunRow(Row):
             *("followers", "children", "look", "failed_at", "has_timed_out", "retried", "deploy"),
             *("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by", "unfit"),
             *("key", "stamps", "stamp", "launcher", "defaults", "has_order", "default_stamps"),
-            *("keeps_order", "records_launch", "origin", "launch_digests"),
+            *("keeps_order", "records_launch", "origin", "launch_digests", "sees_unknown_fields"),
         }
     )
     PARSERS: ClassVar = {
@@ -158,6 +158,8 @@ class RunRow(Row):
     has_order: bool = False
     #: A step that a deploy adds before saved steps pauses it. Releases up to 0.14.0 run such a step late.
     keeps_order: bool = False
+    #: Its code gets the unknown fields of messages. Release 0.16.0 drops them, and all replays must get the same.
+    sees_unknown_fields: bool = False
     #: Its launch has set `origin`, which releases up to 0.14.0 do not.
     records_launch: bool = False
     #: Digests of the work that has launched it under a chosen id, and of that work's attempt; see `repeated_launches`.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import Counter
+from collections.abc import Callable
 
 from orbit_lite.actors.backlog.admission import Admission
 from orbit_lite.actors.call import ActorCall
@@ -40,6 +41,7 @@ class Engine:
         deadlocks: RunDeadlockDetector,
         batcher: Batcher,
         lister: RunLister,
+        has_version_8: Callable[[], bool],
     ) -> None:
         self.telemetry = Telemetry(None)
         self.launchers = Launchers()
@@ -49,6 +51,7 @@ class Engine:
         self.deadlocks = deadlocks
         self.batcher = batcher
         self.lister = lister
+        self.has_version_8 = has_version_8
         self.missing = MissingTypes()
         #: No step begins here any more.
         self.is_draining = False

@@ -84,6 +84,7 @@ async def new_run(
     run.defaults, run.default_stamps = defaults_of(binding)
     run.has_order = True
     run.keeps_order = True
+    run.sees_unknown_fields = host.engine.has_version_8()
     run.records_launch = run_id is not None and parent is None
     run.origin = origin if run.records_launch else ""
     if parent is not None:

@@ -147,6 +147,7 @@ class Ending:
             binding = binding_for(replay.method, values)
             keep_digests(run)
             run.keeps_order = True
+            run.sees_unknown_fields = host.engine.has_version_8()
             run.arguments = arguments
             run.first = ledger.next_number + 1  # the keys of steps must differ, also after a round without any
             run.began = host.now()

@@ -13,7 +13,7 @@ from typing import Final
 
 from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.actors.runs.states import StepKind, StepState
-from orbit_lite.actors.step_results import read_step_result
+from orbit_lite.actors.step_results import only_known_fields, read_step_result
 from orbit_lite.actors.values.changes.stamps import INPUT
 from orbit_lite.actors.workflows.replay.additions import may_lead_on
 from orbit_lite.actors.workflows.replay.exception_classes import ClassMoved, Reader
@@ -137,7 +137,10 @@ class Results:
         try:
             if row.result:
                 stamp = row.stamp or self._run.assumed
-                value = read_step_result(row.result, row.notes, request.form, request.result_name, stamp)
+                text, notes = row.result, row.notes
+                if not self._run.sees_unknown_fields:
+                    text, notes = only_known_fields(text, notes)
+                value = read_step_result(text, notes, request.form, request.result_name, stamp)
         except OrbitError as error:
             if row.stamp != INPUT:
                 return Mismatch(error.message)

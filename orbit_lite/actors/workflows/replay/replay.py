@@ -34,7 +34,7 @@ from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.actors.runs.states import StepKind, StepState
 from orbit_lite.actors.scheduled.plans import SLACK_MS
 from orbit_lite.actors.turns.declared import Misuse
-from orbit_lite.actors.values.arguments import parse_arguments
+from orbit_lite.actors.values.arguments import parse_arguments, without_unknown_fields
 from orbit_lite.actors.values.methods import Method
 from orbit_lite.actors.workflows.replay.additions import Additions, may_lead_on
 from orbit_lite.actors.workflows.replay.comparison import Comparison
@@ -114,7 +114,7 @@ class Replay:
         may_queue: bool = True,
         is_trial: bool = False,
     ) -> None:
-        values = parse_arguments(run.arguments)
+        values = parse_arguments(run.arguments if run.sees_unknown_fields else without_unknown_fields(run.arguments))
         binding = binding_for(method, values)
         arguments = binding.method.take(values, run.stamps or repeat(run.assumed))
         self.method = method

@@ -295,3 +295,37 @@ def test_an_operators_edit_keeps_them():
 def test_an_unknown_field_does_not_pass_for_the_count_of_a_whole_states_upgrades():
     whole, sent = states_of(Older), b"\xc5\xa3\x09\x07\x00\x00\x00"
     assert bytes(whole.load(whole.dump(Older.FromString(sent)))) == sent
+
+
+@pytest.mark.parametrize("source", ["argument", "step", "call"])
+@virtual_time
+async def test_a_run_that_release_0_16_may_replay_sees_none_until_it_starts_over(source):
+    seen = []
+
+    async def fetch() -> Older:
+        return Older.FromString(SENT)
+
+    @actor("Entry")
+    class Entry:
+        context: ActorContext
+
+        async def get(self) -> Older:
+            return await fetch()
+
+        @workflow
+        async def run(self, value: Older, is_first: bool = True) -> None:
+            if source != "argument":
+                other = self.context.actor(Entry, "b")
+                value = await self.context.step("get", fetch if source == "step" else other.get)
+            await self.context.step("note", seen.append, bytes(value))
+            await self.context.sleep("1h")
+            if is_first:
+                self.context.start_over(Older.FromString(SENT), False)
+
+    async with MemoryNode(actors=[Entry]) as node:
+        node.system._shared.has_version_8 = lambda: False
+        run = await node.launch(node.actor(Entry, "a").run, Older.FromString(SENT))
+        await asyncio.sleep(60)
+        await node.restart()
+        await run.result()
+    assert seen == [bytes(Older(path="app")), SENT]
