@@ -40,6 +40,7 @@ import ast
 import io
 import json
 import re
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import redirect_stdout
@@ -98,8 +99,8 @@ MARKS = {
     "django-tasks.md": [pytest.mark.django, needs.django_tasks],
     "plugin.md": [pytest.mark.pypy, needs.unix_sockets],
 }
-#: Pages that run whole on PyPy, too, with the system's protoc in place of grpc_tools.
-WITH_ANY_PROTOC = {"plugin.md"}
+#: The compiled schema of a page that runs whole without grpc_tools, too. A system's protoc may be too old for it.
+DESCRIPTOR_SETS = {"plugin.md": Path(__file__).with_name("volumes.binpb")}
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _OUTPUT = re.compile(r"\n\n```text output\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -139,17 +140,29 @@ def test_a_page_imports_its_own_file_although_another_test_has_used_the_name(rea
     reader.run("the page", "python bid.py", "price: 10")
 
 
+@pytest.mark.parametrize("name", DESCRIPTOR_SETS)
+def test_a_descriptor_set_has_the_schema_of_its_page(name, tmp_path):
+    """If this fails, replace the file by the one in `tmp_path`."""
+    protoc = pytest.importorskip("grpc_tools.protoc")
+    blocks = _BLOCK.findall((ROOT / "docs/grpc" / name).read_text(encoding="utf-8"))
+    [(file, schema)] = [(file, code) for language, file, code in blocks if language == "proto"]
+    (tmp_path / file).write_text(schema, encoding="utf-8")
+    compiled = tmp_path / DESCRIPTOR_SETS[name].name
+    assert protoc.main(["protoc", f"-I{tmp_path}", f"-o{compiled}", file]) == 0
+    assert compiled.read_bytes() == DESCRIPTOR_SETS[name].read_bytes()
+
+
 def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     if page.parent in (reader.root / "docs/network", reader.root / "docs/raft"):
         reader.use_the_network_wheel()
     if page.parent == reader.root / "docs/examples/notes" or page.name == "grpc-service.md":
         pytest.importorskip("grpc_tools")  # all its blocks need generated code
-    libraries = NEEDS
-    if page.name in WITH_ANY_PROTOC:
-        if not find_spec("grpc_tools") and not which("protoc"):
-            pytest.skip("protoc is not installed")
-        libraries = {}
     text = page.read_text(encoding="utf-8")
+    libraries = NEEDS
+    if page.name in DESCRIPTOR_SETS and not find_spec("grpc_tools"):
+        compiled = shlex.quote(str(DESCRIPTOR_SETS[page.name]))
+        text = text.replace("orbit-lite generate ", f"orbit-lite generate --descriptor-set {compiled} ")
+        libraries = {}
     for part in sorted((*_BLOCK.finditer(text), *_EVENT.finditer(text)), key=re.Match.start):
         if part.re is _EVENT:
             happen(reader, part[1], request)
