@@ -99,13 +99,12 @@ class Departure:
         driver = self._driver
         is_called_by_work = driver.work_calls.note_stop()
         hands_over = self._may_lead()
-        is_follower = self._core.leader not in (None, self._core.node_id) or self._awaits_winner()
-        if self._stopping is None and driver.is_running and (hands_over or is_follower):
+        if self._stopping is None and driver.is_running and (hands_over or self._is_follower()):
             if self._draining is not None:
                 self._draining.cancel()
             self._core._set_draining(True, driver.now())
             driver.begin_stop()
-            self._stopping = driver.spawn(self._end_work_and_hand_over() if hands_over else self._catch_up())
+            self._stopping = driver.spawn(self._end_work_and_hand_over() if hands_over else self.catch_up())
             self._stopping.add_done_callback(lambda _: driver.halt())
         if self._stopping is not None:
             try:
@@ -117,6 +116,10 @@ class Departure:
     def _may_lead(self) -> bool:
         """Return whether this node leads, or is about to, because the leader has handed over to it."""
         return self._core.role is Role.LEADER or self._core.is_transfer_target
+
+    def _is_follower(self) -> bool:
+        """Return whether another node leads, or is about to."""
+        return self._core.leader not in (None, self._core.node_id) or self._awaits_winner()
 
     async def _keep_handing_over(self) -> None:
         """Hand over whenever this node leads: a member that restarts during the drain cannot forward to it."""
@@ -133,9 +136,11 @@ class Departure:
             self._has_tried.set()
             await driver.changes.wait(min(self._core.config.election_timeout_min, _RETRY))
 
-    async def _catch_up(self) -> None:
-        """Try once to get every acknowledged write from the leader, so that the store can be backed up."""
+    async def catch_up(self) -> None:
+        """On a follower, try once to get every acknowledged write, so that the store can be backed up."""
         driver = self._driver
+        if driver.is_caught_up or not self._is_follower():
+            return
         deadline = driver.now() + _LIMIT
         while self._awaits_winner() and driver.now() < deadline:
             await driver.changes.wait(_POLL)

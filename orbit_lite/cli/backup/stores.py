@@ -106,7 +106,7 @@ def _print(report: StoreReport, folder: Path) -> None:
         ("log", f"{log}, known to be committed up to {state.commit}"),
         ("last", f"entry {report.last_index} of term {report.last_term}" if report.last_index else "nothing"),
         ("snapshot", f"up to {snapshot.index}, {snapshot.size} bytes" if snapshot else "none"),
-        ("backup", f"no, {report.why_no_backup}" if report.why_no_backup else "yes"),
+        ("backup", f"no, {report.why_no_backup}" if report.why_no_backup else "yes, up to its member's stop"),
     ]
     if report.incoming is not None:
         meta, received = report.incoming

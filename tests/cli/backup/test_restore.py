@@ -5,7 +5,7 @@
 import asyncio
 import shutil
 import stat
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -94,6 +94,27 @@ def node(folder, **settings):
 
 def founder(folder="old", **settings):
     return node(folder, new_cluster=True, secure=True, **settings)
+
+
+@asynccontextmanager
+async def three_voters():
+    """Yield three nodes by the names of their folders, with the leader first, after a credit of 7."""
+    async with AsyncExitStack() as stack:
+        nodes = {"a": await stack.enter_async_context(founder("a", failover_timeout=10))}
+        for name in "bc":
+            joiner = node(name, node_id=name, join=[await nodes["a"].invite()], failover_timeout=10)
+            nodes[name] = await stack.enter_async_context(joiner)
+        while any(len(one.consensus.core.configuration.voters) < 3 for one in nodes.values()):
+            await asyncio.sleep(0.02)
+        await nodes["a"].actor(Account, "ann").credit(7)
+        yield nodes
+
+
+async def restored_actors(command, folder, *options):
+    """Back up a stopped node, restore the file, and return the export of its actors."""
+    await command("backup", f"{folder}.backup", "--data-dir", folder, *options)
+    await command("restore", f"{folder}.backup", "--data-dir", f"new-{folder}")
+    return (await command("actors", "export", "--data-dir", f"new-{folder}")).out
 
 
 async def balance(at, file):
@@ -387,16 +408,23 @@ async def test_a_survivor_goes_on_with_its_usual_settings_and_its_clients(comman
 
 
 @pytest.mark.slow
+async def test_of_nodes_that_drain_at_once_some_give_a_backup_and_each_backup_has_the_writes(command):
+    async with three_voters() as nodes:
+        await asyncio.gather(*(one.drain() for one in nodes.values()))
+        while any(one.consensus.is_leader() for one in nodes.values()):
+            await asyncio.sleep(0.02)
+
+    reports = {name: await command("raft", "inspect", "--data-dir", name, "--json") for name in nodes}
+    giving = [name for name, report in reports.items() if report.document["gives_backup"]]
+    assert giving
+    for name in giving:
+        assert '"cents":7' in await restored_actors(command, name)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["abc", "bca"], ids=["leader first", "leader last"])
 async def test_of_three_nodes_only_the_one_that_stops_without_a_majority_gives_no_backup(command, order):
-    async with AsyncExitStack() as stack:
-        nodes = {"a": await stack.enter_async_context(founder("a", failover_timeout=10))}
-        for name in "bc":
-            joiner = node(name, node_id=name, join=[await nodes["a"].invite()], failover_timeout=10)
-            nodes[name] = await stack.enter_async_context(joiner)
-        while any(len(one.consensus.core.configuration.voters) < 3 for one in nodes.values()):
-            await asyncio.sleep(0.02)
-        await nodes["a"].actor(Account, "ann").credit(7)
+    async with three_voters() as nodes:
         first, second, last = order
         for name in (first, second):
             await nodes[name].consensus.read()
@@ -408,10 +436,8 @@ async def test_of_three_nodes_only_the_one_that_stops_without_a_majority_gives_n
     for folder in order:
         inspected = await command("raft", "inspect", "--data-dir", folder, "--json")
         assert inspected.document["gives_backup"] == (folder != last)
-    for folder, options in ((second, ()), (last, ("--all",))):
-        await command("backup", f"{folder}.backup", "--data-dir", folder, *options)
-        await command("restore", f"{folder}.backup", "--data-dir", f"new-{folder}")
-        assert '"cents":7' in (await command("actors", "export", "--data-dir", f"new-{folder}")).out
+    assert '"cents":7' in await restored_actors(command, second)
+    assert '"cents":7' in await restored_actors(command, last, "--all")
 
 
 @pytest.mark.slow

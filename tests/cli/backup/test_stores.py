@@ -62,7 +62,7 @@ def test_inspect_shows_which_entries_may_be_uncommitted(orbit: Orbit, data_dir: 
         "term      3, vote for (default:n2)",
         "log       1..5, known to be committed up to 3",
         "last      entry 5 of term 3",
-        "backup    yes",
+        "backup    yes, up to its member's stop",
     ):
         assert line in told.out.splitlines()
     assert content(data_dir) == before
