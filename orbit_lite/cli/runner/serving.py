@@ -207,6 +207,10 @@ class Serving:
             samples = partial(samples_of, app, server, watch, self._http_connections)
             await self._start_http(server, self._http, samples, app.credentials if isinstance(app, MemberApp) else None)
         await server.start(**self._address(), ssl=credentials, plain=probes)
+        if isinstance(app, MemberApp):
+            from orbit_lite.services.app.public_address import open_public_address  # only a member needs Raft
+
+            await open_public_address(server, app)
         self._cleanup.enter_context(watch.watching())
         return names
 

@@ -12,7 +12,7 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite import RaftApp
 from orbit_lite.raft import NotLeader
 from orbit_lite.rpc import ServerApp, current_call
-from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredentials
 
 WRITE, READ = "/test.Notebook/write", "/test.Notebook/read"
 TOKEN = {"authorization": "Bearer sesame"}
@@ -66,6 +66,13 @@ def credentials_of(name, folder=Path()):
     return ClusterCredentials(files, "visits", is_revoked=lambda serial: (folder / f"{serial}.revoked").exists())
 
 
+def public_credentials(folder=Path()):
+    """Return ordinary TLS for `localhost`, with any certificate of that name."""
+    return PemCredentials(
+        certificate=(folder / "visits-4.crt").read_bytes(), key=(folder / "visits-4.key").read_bytes()
+    )
+
+
 def member():
     name, lines = os.environ["NAME"], Lines()
     return RaftApp(
@@ -76,6 +83,8 @@ def member():
         services=lambda consensus: ServerApp([Notebook(consensus, lines)], guard=has_token),
         credentials=credentials_of(name),
         join="JOIN" in os.environ,
+        public_address=os.environ.get("PUBLIC"),
+        public_ssl=public_credentials() if "PUBLIC" in os.environ else None,
     )
 
 
