@@ -28,7 +28,7 @@ class _CachedProperty(functools.cached_property[Any]):
         if instance is None:
             return self
         value = self.func(instance)
-        instance.__dict__[self.attrname] = value
+        instance.__dict__[self.attrname] = value  # type: ignore[index]  # `__set_name__` has set it
         return value
 
 

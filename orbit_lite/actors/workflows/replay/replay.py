@@ -24,10 +24,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
-from functools import cached_property, partial
+from functools import partial
 from itertools import repeat
 from typing import Final
 
+from orbit_lite._base.caches import cached_property
 from orbit_lite._base.runtime.internals import running_loop
 from orbit_lite.actors.calls.parameters import binding_for
 from orbit_lite.actors.runs.rows import RunRow, StepRow
