@@ -99,6 +99,7 @@ class RunStatus(str):
 
     Attributes:
         problem: why the run has paused or failed, or for what it is waiting: a retry, a busy actor or a child run.
+            For a run that has ended, it also names the signals that the run has not read.
     """
 
     __slots__ = ("problem",)
@@ -341,8 +342,8 @@ class WorkflowRun(Generic[_Result]):
     async def retry(self, *, force: bool = False) -> None:
         """Continue a failed run under the same id. Its completed steps are kept, and the failed step runs again.
 
-        Raises InvocationFailed if the run has not failed. It is also raised if the run has begun steps since its
-        failure, such as a refund, unless you pass `force`.
+        Raises InvocationFailed if the run has not failed. Unless you pass `force`, it is also raised if the run has
+        begun steps since its failure, such as a refund, or if the failed step has repeated a call with other arguments.
         """
         await self._target.ask(Action.FORCE_RETRY if force else Action.RETRY, self.id)
 
