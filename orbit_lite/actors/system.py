@@ -174,7 +174,7 @@ class ActorSystem(Dispatcher):
         )
         self.deadlocks: DeadlockDetector = deadlocks
         batcher = Batcher(self.invoke, registry._workflows.queues.get)
-        engine = Engine(self, registry._workflows, deadlocks, batcher, lister, self.has_version_8)
+        engine = Engine(self, registry._workflows, deadlocks, batcher, lister, has_version_8=self.has_version_8)
         self._workflows: LazyWorkflows = LazyWorkflows(engine, lambda: self._shared)
         makers = _host_queues(registry, batcher)
         note_programs(catalog, registry._workflows)

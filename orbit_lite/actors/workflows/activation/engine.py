@@ -41,6 +41,7 @@ class Engine:
         deadlocks: RunDeadlockDetector,
         batcher: Batcher,
         lister: RunLister,
+        *,
         has_version_8: Callable[[], bool],
     ) -> None:
         self.telemetry = Telemetry(None)
