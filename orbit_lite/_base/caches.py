@@ -15,8 +15,6 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-__all__ = ["cached_property", "lru_cache"]
-
 #: Stands between the positional and the keyword arguments in a key.
 _KEYWORDS = object()
 
@@ -67,7 +65,8 @@ def _with_lru_cache(function: Callable[..., object], maxsize: int) -> Any:
 
 
 if TYPE_CHECKING:
-    from functools import cached_property, lru_cache
+    from functools import cached_property as cached_property  # noqa: PLC0414  # passed on
+    from functools import lru_cache as lru_cache  # noqa: PLC0414  # passed on
 else:
     cached_property = functools.cached_property if sys.version_info >= (3, 12) else _CachedProperty
     lru_cache = functools.lru_cache if sys.implementation.name == "cpython" else _lru_cache

@@ -51,6 +51,7 @@ SAVED_NAMES = {
     "codec.errors.DescriptorError": "codec.errors.DescriptorError",
     "codec.errors.EncodeError": "codec.errors.EncodeError",
     "codec.errors.SymbolNotFound": "codec.errors.SymbolNotFound",
+    "codec.redaction.SecretMisfit": "SecretMisfit",
     "codec.wire.Fault": "codec.wire.Fault",
     "codec.wire.NotesNeeded": "codec.wire.NotesNeeded",
     "directory.replicated.directory.PlacementUnavailable": "directory.replicated.directory.PlacementUnavailable",
