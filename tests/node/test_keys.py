@@ -63,7 +63,8 @@ class Order:
         self.state.value = await self.context.actor(Counter, "office").pass_on("invoices")
         return self.state.value
 
-    async def reward(self, amount: int) -> None:
+    async def reward(self) -> None:
+        amount = len(str(self.context.reference))
         await self.context.launch(self.context.actor(Counter, "rewards").add_slowly, amount, id="reward")
 
 
@@ -156,9 +157,9 @@ async def test_so_it_is_with_one_call_id(start):
 
 async def test_another_actors_launch_under_the_same_key_is_no_repeat(start):
     async with start() as node:
-        await node.actor(Order, "ann", idempotency_key="request").reward(1)
+        await node.actor(Order, "ann", idempotency_key="request").reward()
         with pytest.raises(InvocationFailed, match="launched with other arguments"):
-            await node.actor(Order, "bob", idempotency_key="request").reward(2)
+            await node.actor(Order, "robert", idempotency_key="request").reward()
 
 
 async def counts_after(run, node):
