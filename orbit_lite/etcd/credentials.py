@@ -10,7 +10,7 @@ import time
 from math import inf
 
 from orbit_lite._base.runtime.host import ssl
-from orbit_lite._base.system.tls import refuse_password, why_unusable
+from orbit_lite._base.system.tls import load_key_file, why_unusable
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd.etcd_config import EtcdConfig, read_password
 from orbit_lite.etcd.methods import AUTHENTICATE
@@ -50,7 +50,7 @@ class CertificateFiles(FixedCredentials):
         try:
             context = client_context(config.cacert)
             if config.cert is not None:
-                context.load_cert_chain(config.cert, config.key, password=refuse_password)
+                load_key_file(context, config.cert, config.key)
         except OSError as error:
             files = ", ".join(filter(None, (config.cacert, config.cert, config.key)))
             problem = f"cannot load the certificates for etcd from {files}: {why_unusable(error)}"

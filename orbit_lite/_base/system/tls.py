@@ -63,6 +63,26 @@ def refuse_password() -> str:
     raise OSError("the key has a password: decrypt it first")
 
 
+def load_key_file(context: ssl.SSLContext, chain: str | Path, key: str | Path | None) -> None:
+    """Load the files of a certificate chain and its key, without a prompt. Raises OSError.
+
+    An encrypted key loads if its password is empty, as in grpcio.
+    """
+    is_encrypted = False
+
+    def empty_password() -> str:
+        nonlocal is_encrypted
+        is_encrypted = True
+        return ""
+
+    try:
+        context.load_cert_chain(chain, key, password=empty_password)
+    except OSError:
+        if is_encrypted:
+            refuse_password()
+        raise
+
+
 def why_unusable(error: OSError) -> str:
     """Return why a key or certificate has failed to load, with OpenSSL's reason. It never quotes their content."""
     import ssl  # noqa: PLC0415  # a restricted host may lack it
@@ -88,7 +108,7 @@ def load_key(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
         key_path = pipes.enter_context(_piped(key))
         if chain_path and key_path:
             try:
-                context.load_cert_chain(chain_path, key_path, password=refuse_password)
+                load_key_file(context, chain_path, key_path)
             except OSError as error:
                 if error.errno != errno.ESPIPE:
                     raise

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from orbit_lite._base.system.tls import refuse_password, why_unusable
+from orbit_lite._base.system.tls import load_key_file, why_unusable
 from orbit_lite.cli.develop.call_schema import FileSchema, ReflectedSchema, Schema
 from orbit_lite.cli.places import place_of
 from orbit_lite.errors import ConfigurationError
@@ -72,7 +72,7 @@ def tls_of(certificate: Path | None, key: Path | None, roots: Path | None) -> Tl
     context = client_context()
     restrict_to_http2(context)
     try:
-        context.load_cert_chain(certificate, key, password=refuse_password)
+        load_key_file(context, certificate, key)
     except OSError as error:
         place = key or "the same file, as there is no --key"
         problem = f"the certificate in {certificate} cannot be used with a key in {place}: {why_unusable(error)}"

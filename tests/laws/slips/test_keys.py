@@ -11,6 +11,7 @@ from orbit_lite.cli.develop.call_target import tls_of
 from orbit_lite.etcd import EtcdConfig
 from orbit_lite.etcd.credentials import CertificateFiles
 from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredentials
+from tests import needs
 
 pytestmark = pytest.mark.pypy
 
@@ -27,7 +28,9 @@ def folder(tmp_path_factory):
         f"req -x509 -nodes -subj /CN={name} -newkey {kind} -keyout {name}.key -out {name}.crt"
         for name, kind in {"weak": "rsa:1024", "good": curve, "other": curve, "edwards": "ed25519"}.items()
     ]
-    for command in *commands, "pkey -in good.key -aes256 -passout pass:sesame -out locked.key":
+    commands.append("pkey -in good.key -aes256 -passout pass:sesame -out locked.key")
+    commands.append("pkcs8 -topk8 -in good.key -passout pass: -out unlocked.key")
+    for command in commands:
         subprocess.run(["openssl", *command.split()], cwd=made, check=True, capture_output=True)
     for suffix in "key", "crt":
         lines = (made / f"good.{suffix}").read_bytes().splitlines(keepends=True)
@@ -52,7 +55,8 @@ def of_etcd(certificate, key):
 
 
 def of_drop_in(certificate, key):
-    grpc.secure_channel("127.0.0.1:1", grpc.ssl_channel_credentials(None, key.read_bytes(), certificate.read_bytes()))
+    credentials = grpc.ssl_channel_credentials(None, key.read_bytes(), certificate.read_bytes())
+    grpc.secure_channel("127.0.0.1:1", credentials).close()
 
 
 @pytest.mark.parametrize(
@@ -74,3 +78,11 @@ def test_the_error_names_its_cause_and_no_other(folder, load, certificate, key, 
     assert reason in text
     assert [name for name, words in BLAMES.items() if words in text] == [fault]
     assert (folder / f"{key}.key").read_text(encoding="ascii").splitlines()[1] not in text
+
+
+@needs.linux  # without pipes, a key from memory must be unencrypted
+@pytest.mark.parametrize("load", [of_memory, of_call, of_etcd, of_drop_in])
+def test_a_key_that_is_encrypted_with_an_empty_password_loads(folder, load):
+    """`openssl pkcs12 -nocerts -passout pass:` writes such keys, and grpcio takes them."""
+    assert b"ENCRYPTED" in (folder / "unlocked.key").read_bytes()
+    load(folder / "good.crt", folder / "unlocked.key")
