@@ -14,7 +14,6 @@ from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, HardState, SnapshotMeta, Stored
 from orbit_lite.raft.members.removals import REMOVALS
 from orbit_lite.storage import contents, snapshots
-from orbit_lite.storage.backup_end import committed_index, why_no_backup
 from orbit_lite.storage.database import Database, exists, lock_folder, read_only
 from orbit_lite.storage.files import Lock, as_store_failure
 from orbit_lite.storage.refounding import last_term, latest_configuration
@@ -66,6 +65,8 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
         StoreFailed: The system cannot read the store.
         ConfigurationError: There is no store.
     """
+    from orbit_lite.storage.backup_end import committed_index, why_no_backup  # noqa: PLC0415  # a new node needs none
+
     folder = Path(directory)
     with _locked(folder):
         with read_only(folder) as (connection, state):
