@@ -1,55 +1,21 @@
-"""Which types the declarations of a `DescriptorPool` refer to, and which missing file has such a type."""
+"""Which types a declaration refers to, and which missing files could have them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.codec._json.tables import WELL_KNOWN
 from orbit_lite.codec.binary import decode
 from orbit_lite.codec.declarations import get
-from orbit_lite.codec.errors import SymbolNotFound
-from orbit_lite.errors import quote
 
-if TYPE_CHECKING:
-    from orbit_lite.codec.descriptors import DescriptorPool, ProtoFile, Symbol
-
-#: Follows the name of the type in the error of `check_not_missing`.
+#: Follows the name of a type in the error that names its missing file.
 IN_MISSING_FILE: Final = "it is in an imported file that is missing"
 
 
-def check_types(pool: DescriptorPool, name: str) -> None:
-    """Raise SymbolNotFound unless the pool has every type that a method or a message needs, however deeply nested."""
-    seen = {name}
-    waiting = [name]
-    while waiting:
-        name = waiting.pop()
-        for needed in _types_of(pool, name, pool.symbol(name)):
-            if needed not in seen and needed not in WELL_KNOWN and needed != "google.protobuf.NullValue":
-                seen.add(needed)
-                waiting.append(needed)
-
-
-def check_not_missing(pool: DescriptorPool, name: str) -> None:
-    """Raise SymbolNotFound if a file takes the type `name`, which the pool lacks, from an import that it lacks, too.
-
-    Descriptors do not say which import has a type. So the error names each missing one that could have it.
-    """
-    if not pool.missing:
-        return
-    is_googles = name.startswith("google.protobuf.")
-    for referrer, symbol in (pool._symbols | pool._extensions).items():
-        if name in _types_of(pool, referrer, symbol):
-            missing = _missing_imports(pool, symbol.file)
-            if files := [repr(quote(file)) for file in missing if file.startswith("google/protobuf/") == is_googles]:
-                raise SymbolNotFound(f"no file here declares {quote(name)!r}: {IN_MISSING_FILE}, {' or '.join(files)}")
-
-
-def _types_of(pool: DescriptorPool, name: str, symbol: Symbol) -> Iterator[str]:
-    """Yield the full names of the types of a message's fields, of an extension, or of a method's request and reply."""
-    descriptor = symbol.descriptor
+def written_types(descriptor: Any) -> list[str]:
+    """Return the types of a message's fields, of an extension, or of a method's request and reply, as written."""
     written = []
     if isinstance(descriptor, pb.DescriptorProto):
         written = [get(field, "type_name", "") for field in get(descriptor, "field", ())]
@@ -57,15 +23,22 @@ def _types_of(pool: DescriptorPool, name: str, symbol: Symbol) -> Iterator[str]:
         written = [get(descriptor, "type_name", "")]
     elif isinstance(descriptor, pb.MethodDescriptorProto):
         written = [get(descriptor, "input_type", ""), get(descriptor, "output_type", "")]
-    return (pool.resolve(name, type_name) for type_name in written if type_name)
+    return [type_name for type_name in written if type_name]
 
 
-def _missing_imports(pool: DescriptorPool, file: ProtoFile) -> list[str]:
-    """Return the missing files whose types `file` may use: its imports, and what these import publicly."""
-    visible = list(dict.fromkeys(file.dependencies))
+def possible_files(type_name: str, imports: tuple[str, ...], present: Mapping[str, bytes]) -> list[str]:
+    """Return the missing files from which a file may take a type. Descriptors do not say which import has it.
+
+    Args:
+        imports: the file's imports. It may also use what these import publicly.
+        present: the serialized descriptor of each file that is not missing, by name.
+    """
+    visible = list(dict.fromkeys(imports))
     for name in visible:  # the list grows meanwhile
-        if (imported := pool._files.get(name)) is not None:
-            public = get(decode(pb.FileDescriptorProto, imported.serialized), "public_dependency", ())
-            passed_on = (other for place, other in enumerate(imported.dependencies) if place in public)
+        if name in present:
+            imported = decode(pb.FileDescriptorProto, present[name])
+            public = get(imported, "public_dependency", ())
+            passed_on = (other for place, other in enumerate(get(imported, "dependency", ())) if place in public)
             visible += [other for other in passed_on if other not in visible]
-    return [name for name in visible if name not in pool._files]
+    is_googles = type_name.startswith("google.protobuf.")
+    return [name for name in visible if name not in present and name.startswith("google/protobuf/") == is_googles]

@@ -241,13 +241,12 @@ async def _look_up(schema: Schema, what: str, symbol: str | None) -> tuple[objec
 async def _call(target: Target, name: str, data: str | None, *, as_json: bool) -> int:
     """Call a method, print its replies or its error, and return the exit status. Raises OrbitError before the call."""
     from orbit_lite.cli.develop.call_schema import detail_as_json
-    from orbit_lite.codec.references import check_types
 
     service, method_name = split_method(name)
     async with target.connected() as (channel, schema):
         pool = await schema.pool_for(service)
         method = pool.service(service).method(method_name)
-        check_types(pool, method.path)  # or else the call might run, and its reply be unreadable
+        pool._check_types(method.path)  # or else the call might run, and its reply be unreadable
         requests = _requests_of(data, method, pool)
         types = pool.message(method.input_type), pool.message(method.output_type)
         try:

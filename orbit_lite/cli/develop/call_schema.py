@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.json import to_json
-from orbit_lite.codec.references import check_not_missing
 from orbit_lite.errors import IoError, OrbitError, ParseError, Status, quote
 
 if TYPE_CHECKING:
@@ -90,7 +89,7 @@ class ReflectedSchema:
             return
         for symbol in symbols:
             if pool.find(symbol) is None:
-                check_not_missing(pool, symbol)
+                pool._check_not_missing(symbol)
 
 
 Schema = FileSchema | ReflectedSchema
