@@ -20,14 +20,13 @@ _KEYWORDS = object()
 
 
 class _CachedProperty(functools.cached_property[Any]):
-    """The `cached_property` of Python 3.12: two threads may both compute the value."""
+    """A `cached_property` whose value two threads may both compute. Both then get the one that was ready first."""
 
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Any:
         if instance is None:
             return self
         value = self.func(instance)
-        instance.__dict__[self.attrname] = value  # type: ignore[index]  # `__set_name__` has set it
-        return value
+        return instance.__dict__.setdefault(self.attrname, value)  # type: ignore[arg-type]  # `__set_name__` has set it
 
 
 def _lru_cache(maxsize: Any = 128) -> Any:

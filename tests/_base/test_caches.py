@@ -5,6 +5,7 @@ import functools
 import os
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import betterproto
 import pytest
@@ -47,6 +48,21 @@ def test_a_cached_method_and_a_cached_property_are_computed_once():
     owner = Owner()
     assert owner.method() is owner.method() is not Owner().method()
     assert owner.value is owner.value is not Owner().value
+
+
+def test_threads_that_both_compute_a_property_get_one_value():
+    both_compute = threading.Barrier(2)
+
+    class Owner:
+        @caches._CachedProperty
+        def value(self):
+            both_compute.wait()
+            return object()
+
+    owner = Owner()
+    with ThreadPoolExecutor(2) as threads:
+        first, second = threads.map(lambda _: owner.value, range(2))
+    assert first is second is owner.value
 
 
 class Pause:
