@@ -144,7 +144,7 @@ def decode(buf, pos, end, depth, m, rest, tag, start):
       return False, pos, rest, tag, start
     return True, pos, rest, tag, start
   except errors as error:
-    fault = locate(error, labels, state(m), tag, pos)
+    fault = locate(error, by_tag, state(m), tag, pos)
     fault.between = True
     raise fault from None"""
 
@@ -169,7 +169,7 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
         "cls": plan.cls,
         "finish": _finisher(plan),
         "known": frozenset(tag for field in plan.fields for tag in _tags(field)),
-        "labels": {tag: field.name for field in plan.fields for tag in _tags(field)},
+        "by_tag": {tag: field for field in plan.fields for tag in _tags(field)},
         "no_choice": dict.fromkeys(plan.oneofs),
         "plan": plan,
     }
@@ -306,7 +306,7 @@ def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tupl
     signature is `decode(buf, pos, end, depth, a0, a1 …)`, where `a0, a1 …` are the values to return for fields that are
     absent. It drops unknown fields. For an absent sub-message, it returns an empty message.
     """
-    names: dict[str, object] = _COMMON | {"labels": {_tags(part)[0]: part.name for part in parts}}
+    names: dict[str, object] = _COMMON | {"by_tag": {_tags(part)[0]: part for part in parts}}
     tests, arguments, ending = [], [], ""
     for i, part in enumerate(parts):
         names[f"z{i}0"] = defaults[i]
@@ -328,7 +328,7 @@ def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tupl
 def _function(arguments: str, start: str, body: str, state: str) -> str:
     return (
         f"def decode(buf, pos, end, depth, {arguments}):\n{_inside(start)}\n  try:\n{_inside(_inside(body))}\n"
-        f"  except errors as error:\n    raise locate(error, labels, {state}, tag, pos) from None\n"
+        f"  except errors as error:\n    raise locate(error, by_tag, {state}, tag, pos) from None\n"
     )
 
 

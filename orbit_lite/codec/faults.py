@@ -12,7 +12,7 @@ from orbit_lite.codec.encoder import value_writer
 from orbit_lite.codec.errors import EncodeError
 from orbit_lite.codec.given import entries_to_send, list_to_send
 from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
-from orbit_lite.codec.redaction import SecretMisfit
+from orbit_lite.codec.redaction import SECRET_MISFIT, SecretMisfit
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import Fault
 
@@ -20,11 +20,11 @@ from orbit_lite.codec.wire import Fault
 READ_ERRORS = (Fault, IndexError, UnicodeDecodeError, struct.error)
 
 
-def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, object], tag: int, pos: int) -> Fault:
+def locate(error: Exception, by_tag: Mapping[int, FieldPlan], state: Mapping[str, object], tag: int, pos: int) -> Fault:
     """Convert a decoder's error to a Fault, and put the name of the current field at the front of its path.
 
     Args:
-        labels: the field names of the current message, by tag.
+        by_tag: the fields of the current message.
         state: the fields that have been read so far.
         tag: the last tag that was read.
         pos: where reading stopped.
@@ -37,9 +37,11 @@ def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, obje
         fault = Fault("cut off", pos)
     if fault.between:
         fault.between = False
-    elif (name := labels.get(tag)) is not None:
-        value = state.get(name)
-        fault.path.insert(0, f"{name}[{len(value)}]" if isinstance(value, list) else name)
+    elif (field := by_tag.get(tag)) is not None:
+        value = state.get(field.name)
+        fault.path.insert(0, f"{field.name}[{len(value)}]" if isinstance(value, list) else field.name)
+        if field.redacted:
+            fault.problem = SECRET_MISFIT
     return fault
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from betterproto import Message
 
+from orbit_lite._base.caches import lru_cache
 from orbit_lite.codec.plan import UNSET, FieldPlan, plan_of
 
 #: What an error says in place of a problem that might quote a secret.
@@ -16,7 +17,7 @@ SECRET_MISFIT = "the value does not fit, and is not shown because the field is s
 _KEY = os.urandom(16)
 
 
-class _Redacted:
+class Redacted:
     """Stands for a secret value.
 
     Messages have no hash, so programs use their `repr` as the key of a cache. Two secrets must not look alike there.
@@ -33,7 +34,7 @@ class _Redacted:
 
 def _shown_value(field: FieldPlan, value: object) -> object:
     """Return the object whose `repr` stands for a field's value in the `repr` of its message."""
-    return _Redacted(value) if field.redacted and value is not None and value is not UNSET else value
+    return Redacted(value) if field.redacted and value is not None and value is not UNSET else value
 
 
 def shown_field(field: FieldPlan, value: object) -> str:
@@ -52,6 +53,21 @@ def has_secret_field(cls: type) -> bool:
     """Return whether a dataclass, or a class that derives from one, declares a secret field. This makes no plan."""
     declared = getattr(cls, "__dataclass_fields__", {}).values()
     return any(getattr(field.metadata.get("betterproto"), "redacted", False) for field in declared)
+
+
+@lru_cache(1024)
+def can_hold_secret(cls: type[Message]) -> bool:
+    """Return whether a class has a secret field, itself or in a sub-message at any depth."""
+    seen = {cls}
+    waiting = [cls]
+    while waiting:
+        for field in plan_of(waiting.pop()).fields:
+            if field.redacted:
+                return True
+            if field.kind == "message" and field.cls is not None and field.cls not in seen:
+                seen.add(field.cls)
+                waiting.append(field.cls)
+    return False
 
 
 class SecretMisfit(ValueError):

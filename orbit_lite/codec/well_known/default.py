@@ -9,6 +9,7 @@ classes here, because they can contain such a `Value`. All other classes are tho
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Self, TypeVar, overload
 
 import betterproto
@@ -18,7 +19,8 @@ from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.errors import DecodeError
 from orbit_lite.codec.field_masks import Merger, tree_of
 from orbit_lite.codec.generated import enum, field
-from orbit_lite.codec.plan import names_apart, plan_of
+from orbit_lite.codec.plan import CLASSES, names_apart, plan_of
+from orbit_lite.codec.redaction import Redacted, can_hold_secret
 from orbit_lite.codec.well_known.bases import PlainDict, PlainJson, WellKnown, class_named, full_name_of, well_known
 from orbit_lite.errors import quote
 
@@ -88,6 +90,20 @@ class Any(WellKnown, pb.Any):
         if cls is None:
             raise DecodeError("Any.type_url", 0, f"no class of {quote(name)!r} has been imported")
         return decode(cls, self.value)
+
+    def _is_secret(self) -> bool:
+        """Return whether the bytes are those of an imported class that can hold a secret."""
+        cls = CLASSES.get(str(self.type_url).rpartition("/")[2])
+        return cls is not None and can_hold_secret(cls)
+
+    def __repr__(self) -> str:
+        if self._is_secret():
+            return f"{type(self).__name__}(type_url={self.type_url!r}, value={Redacted(self.value)!r})"
+        return super().__repr__()
+
+    def __rich_repr__(self) -> Iterator[tuple[str, object, object]]:
+        for name, value, default in super().__rich_repr__():
+            yield name, Redacted(value) if name == "value" and self._is_secret() else value, default
 
 
 @well_known("Empty")

@@ -13,11 +13,11 @@ from click.testing import CliRunner
 
 from orbit_lite.cli.develop.generate import generate
 from orbit_lite.cli.generator import protoc
-from orbit_lite.codec import EncodeError, encode, encoder_of
+from orbit_lite.codec import DecodeError, EncodeError, decode, encode, encoder_of
 from orbit_lite.codec.descriptors import DescriptorError, DescriptorPool
 from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.codec.text import from_text, to_text
-from orbit_lite.codec.well_known import FieldMask, Struct, Value
+from orbit_lite.codec.well_known import FieldMask, Struct, Timestamp, Value
 from orbit_lite.errors import ParseError
 
 pytestmark = [pytest.mark.pypy]
@@ -102,6 +102,32 @@ def test_repr_and_str_hide_a_secret_at_any_depth_and_conversions_keep_it(cls, fi
     assert to_text(message).count(WORD) == 2
 
 
+ENVELOPE = """syntax = "proto3";
+package post;
+import "google/protobuf/any.proto";
+message Key { string text = 1 [debug_redact = true]; }
+message Parcel { repeated Parcel parts = 1; map<string, Key> keys = 2; }
+message Card { string text = 1; Card next = 2; }
+message Envelope { google.protobuf.Any content = 1; }
+"""
+
+
+def test_an_any_hides_the_bytes_of_a_class_with_a_secret_at_any_depth(make, nullable):
+    post = make(ENVELOPE, nullable=nullable).module("post")
+
+    def packed(name, **fields):
+        return from_json(post.Envelope, {"content": {"@type": f"type.googleapis.com/post.{name}", **fields}}).content
+
+    for secret in packed("Key", text=WORD), packed("Parcel", parts=[{"keys": {"a": {"text": WORD}}}]):
+        assert re.fullmatch(rf"Any\(type_url='{secret.type_url}', value={DIGEST}\)", repr(secret))
+        assert WORD not in repr(list(secret.__rich_repr__()))
+    assert repr(packed("Key", text="a")) == repr(packed("Key", text="a")) != repr(packed("Key", text="b"))
+    card = packed("Card", text=WORD)
+    for plain in card, type(card)("type.googleapis.com/post.Unknown", card.value), type(card)(value=card.value):
+        assert WORD in repr(plain)
+        assert WORD in repr(list(plain.__rich_repr__()))
+
+
 def test_messages_look_alike_only_if_their_secrets_are_equal(cls):
     assert str(cls(password="a")) == str(cls(password="a")) != str(cls(password="b"))
     assert "redacted" not in str(cls(user="ada"))
@@ -183,6 +209,14 @@ def test_from_text_gives_only_the_place_of_an_error_in_a_secret(cls, text):
 def test_encoding_names_a_secret_field_and_not_its_value(cls, write, fields):
     [name] = fields
     assert assert_hidden(EncodeError, write, cls(**fields)).path == f"{cls.__name__}.{name}"
+
+
+def test_decoding_names_a_secret_time_and_not_its_value(vault):
+    time = encode(Timestamp(seconds=NUMBER * 10))
+    born = bytes([10 << 3 | 2, len(time)]) + time
+    inner = bytes([13 << 3 | 2, len(born)]) + born
+    assert assert_hidden(DecodeError, decode, vault.Wide, born).path == "Wide.born"
+    assert assert_hidden(DecodeError, decode, vault.Login, inner).path == "Login.inner.born"
 
 
 def test_a_secret_that_json_cannot_show_is_not_quoted(vault):
