@@ -27,7 +27,7 @@ def detached(message: M) -> M:
     """
     try:
         return _detached(message)
-    except (RecursionError, *WRITE_ERRORS):
+    except (RecursionError, NameError, *WRITE_ERRORS):
         return message
 
 
@@ -49,19 +49,20 @@ def _detached(message: M) -> M:
 
 
 def _detached_value(field: FieldPlan, value: Any) -> object:
-    """Return a field's value itself if it shows no buffer, and otherwise a copy."""
+    """Return a field's value itself if it shows no buffer, and otherwise a copy. Repeated values become a list."""
     if _is_list_of_numbers(field):
         return list_to_send(value)
     detach: Any = _detached if field.kind == "message" else bytes_to_send
     if field.label is Label.MAP:
-        items = list(map(detach, value.values()))
-        return dict(zip(value, items, strict=True)) if any(map(is_not, items, value.values())) else value
+        entries = dict(value)  # in one step, since another thread may change the map
+        items = list(map(detach, entries.values()))
+        return dict(zip(entries, items, strict=True)) if any(map(is_not, items, entries.values())) else value
     if field.label is Label.REPEATED:
-        given = list_to_send(value)
+        given = list_to_send(value)  # this replaces any other iterable, which may not give its items again
         if field.kind == "message" and len(given) >= _MANY_ROWS and _are_plain_rows(field.cls, given):
-            return value
+            return given
         items = list(map(detach, given))
-        return items if any(map(is_not, items, given)) else value
+        return items if any(map(is_not, items, given)) else given
     return detach(value)
 
 
@@ -100,4 +101,8 @@ def _can_hold_buffer(field: FieldPlan, seen: set[type]) -> bool:
     if field.cls in seen:
         return False
     seen.add(field.cls)
-    return any(_can_hold_buffer(inner, seen) for inner in plan_of(field.cls).fields)
+    try:
+        fields = plan_of(field.cls).fields
+    except (NameError, TypeError):  # the encoder refuses such a class only in a field that is set
+        return True
+    return any(_can_hold_buffer(inner, seen) for inner in fields)

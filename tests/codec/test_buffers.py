@@ -18,6 +18,8 @@ class Row(betterproto.Message):
     data: bytes = betterproto.bytes_field(1)
     numbers: list[int] = betterproto.int32_field(2)  # noqa: RUF009
     rows: list["Row"] = betterproto.message_field(3)  # noqa: RUF009
+    chunks: list[bytes] = betterproto.bytes_field(4)  # noqa: RUF009
+    named: dict[str, bytes] = betterproto.map_field(5, "string", "bytes")  # noqa: RUF009
 
 
 def lend(message, buffers):
@@ -76,6 +78,52 @@ def test_a_buffer_in_the_last_of_many_rows_is_found(last):
     own = detached(table)
     overwrite(buffers)
     assert encode(own) == written != encode(table)
+
+
+class Cursor:
+    """Is no iterator, and yet gives its items only once."""
+
+    def __init__(self, items):
+        self._items = iter(items)
+
+    def __iter__(self):
+        yield from self._items
+
+
+@pytest.mark.parametrize(("name", "item"), [("rows", Row(data=b"a")), ("chunks", b"a"), ("numbers", 1)])
+@pytest.mark.parametrize("count", [1, 100])
+def test_items_that_can_be_read_only_once_are_kept(name, item, count):
+    items = [item] * count
+    assert encode(detached(Row(**{name: Cursor(items)}))) == encode(Row(**{name: items}))
+
+
+def test_a_map_may_grow_meanwhile():
+    class Interrupted(bytearray):
+        def __bytes__(self):
+            named["late"] = b""  # as the event loop may do at any moment
+            return b"a"
+
+    named = {"first": Interrupted(b"a"), "second": b"b"}
+    own = detached(Row(named=named))
+    assert encode(own) == encode(Row(named={"first": b"a", "second": b"b"}))
+
+
+@dataclass(eq=False, repr=False)
+class Unresolved(betterproto.Message):
+    other: "NotImported" = betterproto.message_field(1)  # noqa: F821, RUF009
+
+
+@dataclass(eq=False, repr=False)
+class Holder(betterproto.Message):
+    data: bytes = betterproto.bytes_field(1)
+    unused: list[Unresolved] = betterproto.message_field(2)  # noqa: RUF009
+
+
+def test_an_unused_field_may_have_a_class_that_cannot_be_sent():
+    buffer = bytearray(b"a")
+    own = detached(Holder(data=buffer))
+    overwrite([buffer])
+    assert encode(own) == encode(Holder(data=b"a"))
 
 
 def circle():
