@@ -68,7 +68,8 @@ class Serving:
         self._settings = settings
         self._sock = sock
         self._http = http
-        self._first_folder = os.getcwd()
+        is_relative = sock is None and not os.path.isabs(settings.path or "")
+        self._first_folder = os.getcwd() if is_relative else None  # only then, since the folder may have been deleted
         self._logging = NodeLogging(settings.log_level, settings.log_format)
         with self._loading():
             self._named = import_names(settings.names)
@@ -219,8 +220,9 @@ class Serving:
         path = self._settings.path
         if self._sock is not None or path is None:
             return {"sock": self._sock}
-        if os.getcwd() != self._first_folder:  # only then, since the whole path may be too long for a socket
-            path = os.path.join(self._first_folder, path)
+        folder = self._first_folder
+        if folder is not None and folder != os.getcwd():  # only then, since the whole path may be too long for a socket
+            path = os.path.join(folder, path)
         return {"path": path, "mode": self._settings.socket_mode}
 
     async def _open(self, server: Server) -> Server:

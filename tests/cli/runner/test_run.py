@@ -527,6 +527,17 @@ def test_a_killed_worker_is_replaced_until_none_serves_and_none_can_start(run, t
     assert "no database" in command.error()
 
 
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="a spawned worker needs the folder")
+def test_a_worker_is_replaced_after_the_current_folder_was_deleted(run, generated, tmp_path):
+    command = run("till:Till", "--app-dir", generated, "--workers", 1).ready()
+    first = command.do("pid")
+    shutil.rmtree(tmp_path)  # as a deployment prunes its old releases
+    os.kill(int(first), signal.SIGKILL)
+    eventually(lambda: command.poll() is not None or command.do("pid") != first)
+    assert command.poll() is None, command.stderr.read()
+
+
 @pytest.mark.parametrize("method", ["fork", pytest.param("spawn", marks=pytest.mark.slow)])
 def test_the_http_port_allows_an_origin_and_has_the_metrics_of_all_workers(run, method):
     program = f"import orbit_lite._base.system.processes as p; p.START_METHOD = {method!r}; import orbit_lite.__main__"
