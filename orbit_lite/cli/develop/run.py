@@ -104,7 +104,11 @@ def _socket_mode(context: click.Context, option: click.Parameter, text: str | No
 @click.option("--certificate", type=_FILE, metavar="FILE", help="Use TLS, with this certificate and its chain (PEM).")
 @click.option("--key", type=_FILE, metavar="FILE", help="The certificate's key. Default: in the certificate's file.")
 @click.option("--roots", type=_FILE, metavar="FILE", help="Serve only clients with a certificate from these CAs.")
-@click.option("--insecure", is_flag=True, help="Allow another address than loopback without TLS.")
+@click.option(
+    "--insecure",
+    is_flag=True,
+    help="Allow another address than loopback without TLS, or calls on --http-port beside a Unix socket.",
+)
 @click.option("--no-reflection", is_flag=True, help="Do not describe the services to callers.")
 @click.option(
     "--drain-timeout",
@@ -155,6 +159,7 @@ def run(
     settings = Settings(
         bind=bind if path is None else _LOOPBACK,
         path=path,
+        http_serves_calls=path is None or insecure,  # a socket's permissions do not protect a port
         reflection=not no_reflection,
         log_level=log_level,
         **options,
@@ -207,12 +212,14 @@ def _check(settings: Settings, *, insecure: bool) -> None:
             raise click.UsageError(f"{name!r} is not MODULE:NAME: write shop:Shop for the class Shop in shop.py")
     if settings.origins and settings.http_port is None:
         raise click.UsageError("--origin needs --http-port")
+    if settings.origins and not settings.http_serves_calls:
+        raise click.UsageError("beside a Unix socket, --origin needs --insecure: every local user can then call")
     if settings.socket_mode is not None and settings.path is None:
         raise click.UsageError("--socket-mode needs --bind unix:PATH")
     if ":" in settings.bind and ip_of(settings.bind) is None:
         raise click.UsageError(f"--bind {settings.bind}: write only the address, and give the port by --grpc-port")
     if settings.certificate is not None:
-        if insecure:
+        if insecure and settings.path is None:
             raise click.UsageError("--insecure and --certificate contradict each other")
     elif settings.key or settings.roots:
         raise click.UsageError("--key and --roots need --certificate")
@@ -240,4 +247,5 @@ def _tell_ready(settings: Settings, ports: Ports, services: list[str], *, as_jso
         return
     print(f"serving {', '.join(services)} at {url}")
     if http_url:
-        print(f"gRPC-Web, Connect and /metrics at {http_url}")
+        served = "gRPC-Web, Connect and /metrics" if settings.http_serves_calls else "/metrics"
+        print(f"{served} at {http_url}")

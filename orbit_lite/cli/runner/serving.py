@@ -46,6 +46,11 @@ _LAST_STATUSES = 5.0
 #: Seconds after the drain timeout at which a process is ended by force.
 CLEANUP = 10.0
 _TASK_FAILED = "a background task of the services failed"
+#: The refusal of a call on an HTTP port that serves none, as an error of Connect.
+_ONLY_METRICS = (
+    b'{"code":"permission_denied","message":"beside a Unix socket, this port serves only /metrics. '
+    b'With --insecure, it serves the services to every user of the machine"}'
+)
 
 _log = logging.getLogger("orbit_lite.run")
 
@@ -273,8 +278,12 @@ class Serving:
                 await answer(receive, send, start, reason.encode())
             elif scope["raw_path"] == b"/metrics" and scope["method"] == "GET":  # one spelling, for a proxy to refuse
                 await metrics.answer(scope, send)
-            else:
+            elif self._settings.http_serves_calls:
                 await server(scope, receive, send)
+            else:
+                headers = [(b"content-type", b"application/json")]
+                start = {"type": "http.response.start", "status": 403, "headers": headers}
+                await answer(receive, send, start, _ONLY_METRICS)
 
         self._http_port = HttpPort(
             application,

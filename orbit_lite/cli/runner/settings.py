@@ -14,6 +14,7 @@ class Settings:
     Attributes:
         bind: the host of the ports.
         path: the Unix socket that takes the place of `port`, or None.
+        http_serves_calls: whether `http_port` serves the services, or only the metrics.
     """
 
     names: tuple[str, ...]
@@ -22,6 +23,7 @@ class Settings:
     socket_mode: int | None
     port: int
     http_port: int | None
+    http_serves_calls: bool
     origins: tuple[str, ...]
     certificate: Path | None
     key: Path | None

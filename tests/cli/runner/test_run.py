@@ -653,6 +653,7 @@ def test_reload_serves_an_app_dir_once_its_missing_package_has_appeared(run, tmp
         ("till:Till -b unix://till.sock", "names no socket"),
         ("till:Till -b unix:till.sock -p 50051", "leave out --grpc-port"),
         ("till:Till -b unix:till.sock --socket-mode rw", "three octal digits"),
+        ("till:Till -b unix:till.sock -H 0 --origin https://shop.example", "needs --insecure"),
         ("till:Till --socket-mode 660", "needs --bind unix:PATH"),
         ("till:Till --app-dir no_such_folder", "does not exist"),
         ("till:Till --origin https://shop.example", "needs --http-port"),

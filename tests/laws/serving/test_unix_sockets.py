@@ -8,7 +8,8 @@ import os
 import signal
 import socket
 import stat
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
 
@@ -75,7 +76,7 @@ async def test_a_guard_sees_the_process_of_its_caller(way):
 
 @commands
 async def test_a_caller_of_the_http_port_has_no_process(command):
-    with plugin(command) as served:
+    with plugin(command, options=["--insecure"]) as served:
         async with Cell(served, "connect") as cell:
             assert (await cell.call()).status == "OK"
     assert served.events[0] == "guard None None None"
@@ -133,6 +134,21 @@ async def test_permissions_that_cannot_apply_are_refused(arguments, message):
         with pytest.raises(ConfigurationError, match=message):
             await server.start(**arguments)
         assert server.addresses == ()
+
+
+@commands
+@pytest.mark.parametrize("options", [[], ["--socket-mode=600"]])
+async def test_the_http_port_serves_only_metrics_since_it_has_no_permissions(command, options):
+    with plugin(command, options=options) as served:
+        for caller in ("connect", "web"):
+            async with Cell(served, caller) as cell:
+                outcome = await cell.call()
+            assert outcome.status == "PERMISSION_DENIED"
+        assert served.events == []
+        await call_anew()
+        with closing(HTTPConnection("127.0.0.1", served.http_port)) as connection:
+            connection.request("GET", "/metrics")
+            assert b"laws.Probe" in connection.getresponse().read()
 
 
 # ---------------------------------------------------------------- orbit-lite run
