@@ -283,6 +283,34 @@ def test_an_exception_group_of_a_method_step_is_the_steps_failure():
         assert (await run.status(), len(begun)) == ("failed", 1 + 3)
 
 
+@pytest.mark.parametrize("host", ["job", "in_method"])
+@pytest.mark.parametrize("sequel", ["raises its own error", "tries another group"])
+def test_a_step_that_catches_the_error_of_a_task_group_fails_with_what_follows(host, sequel):
+    begun = []
+
+    async def decline():
+        raise ConnectionError("the mail server is down")
+
+    async def in_tasks():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(decline())
+
+    async def catching(access):
+        begun.append(1)
+        try:
+            await in_tasks()
+        except* ConnectionError as errors:
+            if sequel == "raises its own error":
+                raise RuntimeError("no mail was sent") from errors
+        await in_tasks()
+
+    @run_in(Shop(catching))
+    async def _(shop):
+        run = await shop.begin(host)
+        await asyncio.sleep(3600)
+        assert (await run.status(), len(begun)) == ("failed", 1 + 3)
+
+
 @pytest.mark.parametrize(
     ("method", "return_exceptions", "lines"),
     [("pay", False, []), ("pay", True, [2]), ("pay_harmlessly", False, [2, 2])],
