@@ -35,8 +35,17 @@ class Till:
         await self.context.actor(Till, "bob").add()
         await asyncio.sleep(seconds)
 
-    async def pass_on_with_key(self) -> None:
+    async def pass_on_with_key(self, seconds: float = 0) -> None:
         await self.context.actor(Till, "bob", idempotency_key=step_key()).add()
+        await asyncio.sleep(seconds)
+
+    async def transfer(self, source: str, target: str) -> None:
+        await self.context.actor(Till, source).add(-1)
+        try:
+            await self.context.actor(Till, target).add(1)
+        except InvocationFailed:
+            await self.context.actor(Till, source).add(1)
+            raise
 
     async def add_later(self) -> None:
         self.context.later("add", to=self.context.actor(Till, "bob", idempotency_key=step_key()))
@@ -156,12 +165,25 @@ async def test_a_call_whose_result_is_too_large_to_keep_does_not_run_again(shop)
     await shop.as_step(step)
 
 
-async def test_the_calls_of_a_method_that_was_cut_off_last_as_long_as_its_key(shop):
+async def test_a_method_that_has_failed_and_undone_its_calls_makes_them_again_in_a_later_retry(shop):
+    async def step():
+        await shop.till("cem").close(True)
+        with pytest.raises(InvocationFailed, match="closed"):
+            await shop.till("ann", step_key()).transfer("bob", "cem")
+        await shop.till("cem").close(False)
+        await asyncio.sleep(HOUR)
+        await shop.till("ann", step_key()).transfer("bob", "cem")
+
+    await shop.as_step(step)
+    assert [await shop.till(name).value() for name in ("bob", "cem")] == [-1, 1]
+
+
+async def test_the_calls_of_a_method_that_was_cut_off_last_a_day_if_they_have_such_a_key_too(shop):
     async def step():
         with pytest.raises(TimeoutError):
-            await shop.till("ann", step_key(), timeout=1).pass_on(2)
+            await shop.till("ann", step_key(), timeout=1).pass_on_with_key(2)
         await asyncio.sleep(HOUR)
-        await shop.till("ann", step_key()).pass_on(2)
+        await shop.till("ann", step_key()).pass_on_with_key(2)
 
     await shop.as_step(step)
     assert await shop.till().value() == 1

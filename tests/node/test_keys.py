@@ -45,6 +45,9 @@ class Counter:
     async def pass_on(self, other: str) -> int:
         return await self.context.actor(Counter, other).add(1)
 
+    async def close(self) -> None:
+        del self.state
+
     @workflow
     async def add_slowly(self, amount: int) -> None:
         await self.context.step("add", self.add, amount)
@@ -200,3 +203,17 @@ async def test_so_it_is_if_another_node_has_the_actors(tmp_path, job):
         await run.retry()
         assert await counts_after(run, node) == [1, 1, 1, 1, 2]
         NODES.clear()
+
+
+@pytest.mark.slow
+async def test_a_result_that_lasts_a_day_is_erased_with_its_actor_and_its_call_does_not_run_again(tmp_path):
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Counter, jobs]) as node:
+        run = await by_client.launch(node.url)
+        await counts_after(run, node)
+        await node.actor(Counter, "call").close()
+        await let_pass(node, HOUR)
+        assert await node._wiring.raft._eraser.erase_now() == ""
+        await run.retry()
+        with pytest.raises(InvocationFailed, match="has taken effect, but its result was erased"):
+            await run.result()
+        assert await node.actor(Counter, "call").value() == 0

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from orbit_lite.actors.store.answers import LASTING, METHOD_OF, RESTORED_LASTING
+from orbit_lite.actors.store.answers import LASTING, RESTORED_LASTING
 from orbit_lite.model.records import ANSWERS_KEPT
 
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
@@ -17,7 +17,7 @@ _DAY: Final = DAY_MS // SPAN_MS
 #: Lasting results use only the multiples of this number as spans, since a look-up may have to search each span.
 _STEP: Final = _DAY // 4
 #: Only the answers and notes whose ids begin like this can be lasting: they come from an idempotency key.
-MAY_LAST: Final = ("=", f"{METHOD_OF}=")
+MAY_LAST: Final = "="
 
 
 def span_of(id: str, result: str | None, now: int) -> int:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import OrbitNode, TransactionInDoubt, actor
-from orbit_lite.actors.store.answers import LASTING, LASTING_ANSWER, METHOD_OF, RESTORED_LASTING
+from orbit_lite.actors.store.answers import LASTING, LASTING_ANSWER, RESTORED_LASTING
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.store.postgres.moving import move_records
@@ -111,7 +111,7 @@ async def answer(records, answers):
 
 
 async def test_a_lasting_answer_and_its_note_are_kept_for_a_day(store):
-    ids = "=key", f"{METHOD_OF}=key.1-1"
+    ids = "=key:call", "=key"
     await answer(store.records, dict.fromkeys(ids, f"5{LASTING_ANSWER}"))
     await store.wait(24 * HOUR)
     assert [await store.records.answer(ALICE, id) for id in ids] == ["5", "5"]
