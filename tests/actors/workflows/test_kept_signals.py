@@ -165,8 +165,11 @@ async def test_an_actor_whose_last_run_was_ended_by_release_0_16_0(node, monkeyp
     assert await retried(failed) == ([] if is_followed else [1])
 
 
+@pytest.mark.parametrize("older_runs", [0, 40])
 @virtual_time
-async def test_a_signal_that_another_run_has_awaited_in_vain_still_raises(node):
+async def test_a_signal_that_another_run_has_awaited_in_vain_still_raises(node, older_runs):
+    for _ in range(older_runs):
+        await node.run(nothing)
     await node.run(unpaid)
     failed = await failed_run(node)
     with pytest.raises(InvocationFailed, match="is too late"):
@@ -182,13 +185,17 @@ async def test_the_cost_of_a_kept_signal_does_not_grow_with_the_runs(node, monke
     usual = RunRow.read
     monkeypatch.setattr(RunRow, "read", lambda data: read.append(data) or usual(data))
 
+    async def save_and_signal(me):  # no run is searched for a wait in vain if the method saves the fact
+        me.state.notes.append("paid")
+        me.context.signal("paid", 1)
+
     async def rows_read(runs):
         for _ in range(runs):
             await node.run(nothing)
         failed = await node.launch(node.job.flow, node.script(failing_once()), id="7", rerun=True)
         await asyncio.sleep(1)
         read.clear()
-        await node.job.tell("paid", 1, run)
+        await (node.job.tell("paid", 1, run) if run else node.call(save_and_signal))
         await asyncio.sleep(1)
         count = len(read)
         await failed.retry()
