@@ -246,7 +246,6 @@ async def _call(target: Target, name: str, data: str | None, *, as_json: bool) -
     async with target.connected() as (channel, schema):
         pool = await schema.pool_for(service)
         method = pool.service(service).method(method_name)
-        pool._check_types(method.path)  # or else the call might run, and its reply be unreadable
         requests = _requests_of(data, method, pool)
         types = pool.message(method.input_type), pool.message(method.output_type)
         try:

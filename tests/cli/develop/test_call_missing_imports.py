@@ -40,7 +40,11 @@ FILES = [
         service=[
             {
                 "name": "Shop",
-                "method": [method("Echo", ".note.Note", ".note.Note"), method("Buy", ".note.Note", ".shop.Order")],
+                "method": [
+                    method("Echo", ".note.Note", ".note.Note"),
+                    method("Buy", ".shop.Order", ".shop.Order"),
+                    method("Look", ".note.Note", ".shop.Order"),
+                ],
             }
         ],
     ),
@@ -85,7 +89,7 @@ def shop(request, orbit, tmp_path):
         (tmp_path / "set").write_bytes(descriptor_pb2.FileDescriptorSet(file=present).SerializeToString())
         options = ["--descriptors", tmp_path / "set"]
     with ThreadPoolExecutor(2) as threads:
-        handlers = dict.fromkeys(["Echo", "Buy"], grpc.unary_unary_rpc_method_handler(echo))
+        handlers = dict.fromkeys(["Echo", "Buy", "Look"], grpc.unary_unary_rpc_method_handler(echo))
         server = grpc.server(threads, [grpc.method_handlers_generic_handler("shop.Shop", handlers)])
         reflection._reflection_pb2_grpc.add_ServerReflectionServicer_to_server(servicer, server)
         address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
@@ -96,18 +100,27 @@ def shop(request, orbit, tmp_path):
 
 def test_what_needs_no_missing_type_works(shop):
     assert shop.ask("shop.Shop/Echo", "-d", '{"text": "hi"}').document == {"text": "hi"}
-    assert shop.ask("list", "shop.Shop").out.split() == ["shop.Shop/Echo", "shop.Shop/Buy"]
-    assert "rpc Buy(note.Note) returns (Order);" in shop.ask("describe").out
+    assert shop.ask("shop.Shop/Buy").document == {}
+    assert shop.ask("list", "shop.Shop").out.split() == ["shop.Shop/Echo", "shop.Shop/Buy", "shop.Shop/Look"]
+    assert "rpc Buy(Order) returns (Order);" in shop.ask("describe").out
     assert "money.Money total = 1;" in shop.ask("describe", "bill.Bill").out
 
 
-@pytest.mark.parametrize("words", [["shop.Shop/Buy"], ["describe", "money.Money"]], ids=["call", "describe"])
+@pytest.mark.parametrize(
+    "words", [["shop.Shop/Buy", "-d", '{"bill": {"total": {}}}'], ["describe", "money.Money"]], ids=["call", "describe"]
+)
 def test_the_error_names_the_file_of_a_needed_type_and_nothing_is_sent(shop, words):
     told = shop.ask(*words)
     error, hint = told.err.splitlines()
     assert (told.status, shop.requests) == (1, [])
     assert "'money.Money': it is in an imported file that is missing, 'money.proto' (" in error
     assert "--descriptors" in hint
+
+
+def test_the_error_names_the_file_of_a_type_that_the_reply_has(shop):
+    told = shop.ask("shop.Shop/Look", "-d", r'{"text": "\n\u0000"}')  # as an Order, these bytes have a bill's total
+    assert (told.status != 0, len(shop.requests)) == (True, 1)
+    assert "'money.proto'" in told.err
 
 
 def test_a_wrong_name_blames_no_file(shop):
