@@ -192,6 +192,20 @@ def test_for_pydantic_a_python_name_goes_before_a_json_name(named, pydantic):
     assert pydantic.TypeAdapter(named.Swapped).validate_python({"second": "b"}) == named.Swapped(second="b")
 
 
+def test_pydantic_asks_a_mixin_that_follows_the_message(named, pydantic):
+    from pydantic_core import core_schema
+
+    class FromText:
+        @classmethod
+        def __get_pydantic_core_schema__(cls, source, handler):
+            return core_schema.no_info_plain_validator_function(lambda text: cls(note=text))
+
+    class Item(named.Item, FromText):
+        pass
+
+    assert pydantic.TypeAdapter(Item).validate_python("new") == Item(note="new")
+
+
 def test_pydantic_writes_and_describes_only_the_python_names(make, pydantic):
     item = make(NAMES_SCHEMA, nullable=True).module().Item
     adapter = pydantic.TypeAdapter(item)
