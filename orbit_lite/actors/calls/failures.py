@@ -134,4 +134,6 @@ def failure_kind(error: BaseException, *, is_away: bool = False) -> str:
 
 def raised_kind(raised: BaseException) -> str:
     """Return the name under which the metrics count an exception of a method or a workflow; see `MethodStats`."""
+    if type(raised) is InvocationFailed and raised.__cause__ is not None:  # as when a scheduled call is parked
+        raised = raised.__cause__
     return f"{InvocationFailed.orb_code} {type(raised).__name__}"

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import ActorContext, actor, due_time, retryable
+from orbit_lite import ActorContext, OrbitNode, actor, due_time, retryable
 from orbit_lite.testing import MemoryNode, virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -76,3 +76,15 @@ def test_only_a_retry_has_the_time_of_a_failed_round(every, method, failing, hou
 
     play(node)
     assert [(time - seen[0]).total_seconds() / HOUR for time in seen] == hours
+
+
+async def test_the_metrics_name_the_exception_of_a_round_that_is_not_retried():
+    node = OrbitNode(port=0, actors=[Account])
+    node.register(Billing, seen=[], failing={1})
+    async with node:
+        await node.actor(Billing, "shop").begin("bill", "1s")
+        failed = []
+        while not failed:
+            await asyncio.sleep(0.05)
+            failed = [sample.labels for sample in node.actors.samples() if "error_type" in sample.labels]
+    assert failed == [{"method": "Billing.bill", "error_type": "ORB-1400", "exception_type": "ConnectionError"}]
