@@ -14,7 +14,7 @@ import asyncio
 import hashlib
 import logging
 import random
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from typing import cast
@@ -68,20 +68,25 @@ class Filler:
         """Make the background task check the indexes soon, because an actor may be missing from one."""
         self._is_wanted.set()
 
-    async def run(self) -> None:
-        """Add saved actors to the indexes that lack them, whenever there are such actors, until cancelled."""
+    async def run(self, misfit: Callable[[], Awaitable[str]]) -> None:
+        """Add saved actors to the indexes that lack them, whenever there are such actors, until cancelled.
+
+        Args:
+            misfit: returns why the class is refused, or "". Such a class would save wrong keys and defaults.
+        """
         pause, now = _FIRST_PAUSE, asyncio.get_running_loop().time
         checked = now()
         while True:
             self._is_wanted.clear()
             try:
                 if await self.look():
-                    pause = _FIRST_PAUSE if await self._pass(self.unchecked) else pause
+                    has_filled = not await misfit() and await self._pass(self.unchecked)
+                    pause = _FIRST_PAUSE if has_filled else pause
                     await self.look()
                 elif self.indexes.version_index and now() > checked + _LONGEST_PAUSE:
                     # Another version of the class may have been deployed and removed since the last check.
                     checked = now()
-                    if not await self._has_same_origin():
+                    if not await self._has_same_origin() and not await misfit():
                         await self._pass([self.indexes.version_index])
                 await self._report()
             except OrbitError as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from orbit_lite._base.background import Tasks
@@ -40,6 +41,10 @@ _MAX_PAUSE = 0.5
 Reader = Callable[[Records, Any], Awaitable[Any]]
 
 
+async def _always_fits(_: str) -> str:
+    return ""
+
+
 class Queries:
     """Answers the queries of one actor system, and runs the tasks that fill its indexes.
 
@@ -53,6 +58,7 @@ class Queries:
         free_if_stale: gets an actor for which a query waits, and its two-phase commit. It frees the actor if that
             transaction has ended. None on a node or shard that does not have the log of those transactions.
         check_class: gets the name of a hosted type, and raises OrbitError if its class does not fit the saved data.
+        misfit: gets such a name, and returns why that class does not fit, or "". It writes nothing.
     """
 
     def __init__(
@@ -62,6 +68,7 @@ class Queries:
         self.forward: Callable[[Search | ListIndexes, float], Awaitable[Any]] | None = None
         self.free_if_stale: Callable[[AddressableReference, str], Awaitable[None]] | None = None
         self.check_class: Callable[[str], Awaitable[None]] | None = None
+        self.misfit: Callable[[str], Awaitable[str]] = _always_fits
         self._records = records
         self._hosted = hosted
         self._fillers: dict[str, Filler] = {}
@@ -87,7 +94,7 @@ class Queries:
             filler = self._filler(name)
             if filler and filler.indexes.fields:
                 self._started.add(name)
-                self._tasks.spawn(filler.run(), f"fill the indexes of {name}")
+                self._tasks.spawn(filler.run(partial(self.misfit, name)), f"fill the indexes of {name}")
 
     def _filler(self, name: str) -> Filler | None:
         indexes = self._hosted.get(name)
