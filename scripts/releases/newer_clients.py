@@ -116,6 +116,9 @@ def depot_of(kind: Any) -> tuple[Any, Any]:
             self.context.later("deliver", value, after=0.01)
             return value
 
+        async def parse(self, data: bytes) -> None:
+            self.state.field = self.items["a"] = kind.FromString(data)
+
         async def deliver(self, value: kind) -> None:
             self.state.scheduled = value
 
@@ -205,6 +208,7 @@ async def _call(actors: tuple[Any, Any], value: Any, url: str, verb: str, key: s
     async with OrbitClient(url, request_timeout=120) as client, asyncio.timeout(120):
         if verb == "store":
             await store(client, actors, key, value)
+            await client.actor(actors[1], key).parse(bytes(value))  # so that an unfinished upgrade saves them, too
         else:
             found = await fetch(client, actors, key, value)
     if wrong := [place for place, other in found.items() if (other.path, other.label) != (value.path, value.label)]:

@@ -16,8 +16,6 @@ RELEASE = "2f2db5f3"
 PROGRAM = "releases.newer_clients"
 #: The places that a client fills or reads at the time of `fetch`.
 SENT = {"argument", "stream"}
-#: The places that keep them only once the upgrade is finished.
-IN_RUNS = {"run's argument", "run's result", "step", "call in a step", "signal"}
 
 
 @pytest.fixture(scope="module")
@@ -51,14 +49,25 @@ def test_the_clients_and_the_data_of_each_release_fit_the_node_of_the_other(serv
         call(old, "store", "by the old")
         call(None, "store", "by the new")
     with serving(None, compatible_with="0.16.0") as call:
-        lost = call(None, "fetch", "by the old")  # it repeats a call and a launch whose fields were dropped
-        assert "field" in lost
-        assert not lost & SENT
+        assert call(None, "fetch", "by the old") >= SENT  # it repeats a call and a launch whose fields were dropped
         call(old, "fetch", "by the new")
         for key in "small", "large", "small, for the way back", "large, for the way back":
             call(None, "store", key)
-        assert call(None, "fetch", "small") == IN_RUNS
+        assert call(None, "fetch", "small") >= SENT
         assert call(old, "fetch", "large") >= SENT
     with serving(old) as call:
         assert call(None, "fetch", "small, for the way back") >= SENT
         assert call(old, "fetch", "large, for the way back") >= SENT
+
+
+def test_an_old_client_fits_a_finished_upgrade(serving, code_of):
+    old = code_of(RELEASE)
+    with serving(old) as call:
+        call(None, "store", "before")
+    with serving(None) as call:
+        lost = call(None, "fetch", "before")
+        assert "scheduled call" in lost
+        assert not lost & SENT
+        for key in "small", "large":
+            call(None, "store", key)
+            assert call(old, "fetch", key) >= SENT

@@ -113,7 +113,7 @@ class AtOnce:
                 raise lease_over(cell.shared.node_id, cell.reference, name, Executed.MAYBE)
             if "state" in getattr(cell.instance, "__dict__", ()) or cell.actor_type.has_state_slot:
                 cell.refuse_undeclared_state(name)
-            value = method.write_result(results[0], render_json)
+            value = method.write_result(results[0], render_json, cell.shared)
         except BaseException as error:
             stats.failed(failure_kind(error), monotonic() - began)
             raise

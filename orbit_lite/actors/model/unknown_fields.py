@@ -7,6 +7,7 @@ of steps have room for notes. Any other JSON text, such as a call's result or an
     {"path":TAB NOTES,"path":"app"}  under a duplicate of the first name, of which most parsers keep the last
 
 The first form takes eight times the room, so the second serves for long notes, if the value has a name to duplicate.
+Strict parsers refuse it, so a response carries such notes in a field of its own; see `split_notes`.
 """
 
 from __future__ import annotations
@@ -101,11 +102,27 @@ def hide_unknown(value: object, text: str) -> str:
     if not paths:
         return text
     notes = write_json([[{UNKNOWN_FIELDS: unknown}, places] for unknown, places in paths.items()])
+    return join_notes(text, notes)
+
+
+def join_notes(text: str, notes: str) -> str:
+    """Return compact JSON text with these notes hidden in it."""
     if len(notes) > _LONGEST_AS_SPACE:
         for found in _STRING.finditer(text):
             if found[1]:
                 return f"{text[: found.end()]}\t{notes},{text[found.start(1) :]}"
-    return f"{text[:-1]}{_as_space(notes)}{text[-1]}"
+    return f"{text[:-1]}{_as_space(notes)}{text[-1:]}"
+
+
+def split_notes(text: str) -> tuple[str, str]:
+    """Return JSON text without its duplicate name, and the notes under that name or "". `join_notes` undoes this."""
+    start = text.find(f"\t{_NOTES_START}")
+    if start < 0:
+        return text, ""
+    decoder = json.JSONDecoder()
+    _, notes_end = decoder.raw_decode(text, start + 1)
+    _, name_end = decoder.raw_decode(text, notes_end + 1)
+    return text[:start] + text[name_end + 1 :], text[start + 1 : notes_end]
 
 
 def reveal_unknown(value: Any, text: str) -> Any:

@@ -16,6 +16,7 @@ import betterproto
 from orbit_lite import codec
 from orbit_lite._base.caches import lru_cache
 from orbit_lite._base.fast import FAST
+from orbit_lite.actors.model.unknown_fields import join_notes, split_notes
 from orbit_lite.codec.plan import raw_state
 from orbit_lite.codec.wire import ONE_BYTE, varint
 from orbit_lite.converters.presence import domain, enum_number
@@ -37,6 +38,7 @@ from orbit_lite.model.messages import PREPARE, WORKFLOW
 
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _NUMBER, _SHORT_NUMBER, _METHOD = b"\x0a", b"\x12", b"\x18", b"\x20", b"\x2a"
+_UNKNOWN_FIELDS = b"\x1a"
 _IS_LASTING = b"\x50\x01"  # field, wire type and value
 _FORWARDS_TAG, _CALL_ID_TAG = _FORWARDS[0], _CALL_ID[0]
 #: Finds short arguments: their tag, their length and their bracket.
@@ -94,6 +96,7 @@ class ActorHome(codec.Message):
 class InvokeResponse(codec.Message):
     value: str = betterproto.string_field(1)
     home: ActorHome = betterproto.message_field(2)  # noqa: RUF009
+    unknown_fields_of_value: str = betterproto.string_field(3)
 
 
 _Message = TypeVar("_Message")
@@ -212,6 +215,10 @@ def write_result(value: JsonText) -> bytes:
     """Return the encoded InvokeResponse for a result's JSON text."""
     if FAST and type(value) is str and len(value) < 128 and value.isascii():
         return (_SHORT_VALUE[len(value)] + value).encode()
+    if isinstance(value, str) and "\t" in value:
+        value, notes = split_notes(value)
+        if notes:
+            return _field(_VALUE, value) + _field(_UNKNOWN_FIELDS, notes)
     return _field(_VALUE, value)
 
 
@@ -234,7 +241,10 @@ def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
         return data[2:].decode(), None  # a short value, and nothing else
     state = raw_state(_decoder_of(InvokeResponse)(data))
     home = state.get("home")
-    return state.get("value", ""), None if home is None else (home.node_id, home.url)
+    value = state.get("value", "")
+    if notes := state.get("unknown_fields_of_value"):
+        value = join_notes(value, notes)
+    return value, None if home is None else (home.node_id, home.url)
 
 
 @lru_cache(_REMEMBERED)

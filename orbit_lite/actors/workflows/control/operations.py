@@ -318,7 +318,7 @@ class Operations:
                 return None
             stamps = UNSTAMPED if outer.transaction is None else None
             binding = bind(method, names, len(once.arguments)).check()
-            work = binding.call(cell.instance, binding.method.take(once.arguments, stamps))
+            work = binding.call(cell.instance, binding.method.take(once.arguments, stamps, cell.shared))
         call = ActorCall(self._host.engine.system, cell.reference, once.method)
         call.id = once.key
         call.attempt = Attempt.KEYED

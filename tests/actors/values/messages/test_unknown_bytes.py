@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from typing import Any
@@ -12,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite import ActorContext, DurableDict, actor, workflow
+from orbit_lite import ActorContext, DurableDict, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors.idempotency import keyed_id
 from orbit_lite.actors.model.json_values import json_copy, parse_result, render_json
 from orbit_lite.actors.state import StateCodec, state_type
@@ -20,11 +21,13 @@ from orbit_lite.actors.transactions.fingerprints import Fingerprints
 from orbit_lite.actors.values.arguments import parse_arguments, render_arguments
 from orbit_lite.actors.values.changes.stamps import on_doubt
 from orbit_lite.actors.values.forms import form_of
+from orbit_lite.actors.wire.calls import read_result, write_result
 from orbit_lite.actors.workflows.handle import start_id
 from orbit_lite.errors import IdempotencyKeyReused, SerializationError
 from orbit_lite.node.admin.data.repair import with_fields
 from orbit_lite.testing import MemoryNode, virtual_time
 from orbit_lite.testing.strategies import protos
+from orbit_proto.orbit import lite
 from orbit_proto.orbit.shared import AddressableReferenceProto
 
 
@@ -329,3 +332,62 @@ async def test_a_run_that_release_0_16_may_replay_sees_none_until_it_starts_over
         await node.restart()
         await run.result()
     assert seen == [bytes(Older(path="app")), SENT]
+
+
+# ---------------------------------------------------------------- beside release 0.16.0
+
+
+@pytest.mark.slow
+@pytest.mark.real_loop
+@pytest.mark.parametrize("is_finished", [False, True])
+async def test_methods_get_and_give_them_once_the_upgrade_is_finished(is_finished, tmp_path):
+    seen = {}
+
+    @actor("Entry")
+    class Entry:
+        state: Older
+        context: ActorContext
+
+        async def take(self, place: str, values: list[Older]) -> None:
+            seen[place] = bytes(values[0])
+
+        async def plan(self) -> None:
+            keyed = self.context.actor(Entry, "b", idempotency_key="once")
+            self.context.later("take", "scheduled call", [Older.FromString(SENT)])
+            self.context.later("take", "keyed scheduled call", [Older.FromString(SENT)], to=keyed)
+
+        async def change(self) -> Older:
+            self.state = Older.FromString(SENT)
+            return self.state
+
+    @actor("Source")
+    class Source:
+        async def get(self) -> Older:
+            return Older.FromString(SENT)
+
+        async def each(self) -> AsyncIterator[Older]:
+            yield Older.FromString(SENT)
+
+    async with OrbitNode(port=0, actors=[Entry, Source], data_dir=tmp_path) as node, OrbitClient(node.url) as client:
+        node.actors._shared.has_version_8 = lambda: is_finished
+        await client.actor(Entry, "a").take("argument", [Older.FromString(SENT)])
+        await client.actor(Entry, "a").plan()
+        seen["saved answer"] = bytes(await client.actor(Entry, "a").change())
+        seen["local result"] = bytes(await node.actor(Source, "a").get())
+        seen["result of an idle actor"] = bytes(await client.actor(Source, "a").get())
+        [seen["stream"]] = [bytes(value) async for value in client.actor(Source, "a").each()]
+        while len(seen) < 7:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+    assert seen == dict.fromkeys(seen, SENT if is_finished else bytes(Older(path="app")))
+
+
+# ---------------------------------------------------------------- other languages
+
+
+@pytest.mark.parametrize("size", [6, 20_000])
+def test_the_json_of_a_response_repeats_no_name(size):
+    form, values = form_of(list[Older]), [older(checksum="c" * size), older(path="app", checksum="d")]
+    response = write_result(render_json(form.dump(values, "it"), "it"))
+    text = lite.InvokeResponse.FromString(response).value
+    assert json.loads(text, object_pairs_hook=tuple) == [(), (("path", "app"),)]
+    assert [*map(bytes, form.load(parse_result(read_result(response)[0]), "it"))] == [*map(bytes, values)]
