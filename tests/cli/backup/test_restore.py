@@ -422,6 +422,16 @@ async def test_of_nodes_that_drain_at_once_some_give_a_backup_and_each_backup_ha
 
 
 @pytest.mark.slow
+async def test_a_node_that_runs_on_after_an_operators_drain_and_then_loses_its_majority_gives_no_backup(command):
+    async with three_voters() as nodes:
+        await command("drain", at=nodes["c"])
+        await asyncio.gather(*(nodes[name].consensus.stop(hand_over=False) for name in "ab"))
+
+    refusal = await command("backup", "c.backup", "--data-dir", "c", status=1)
+    assert "lost its majority" in refusal.err
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["abc", "bca"], ids=["leader first", "leader last"])
 async def test_of_three_nodes_only_the_one_that_stops_without_a_majority_gives_no_backup(command, order):
     async with three_voters() as nodes:
