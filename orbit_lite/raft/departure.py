@@ -156,7 +156,8 @@ class Departure:
     async def _end_work_and_hand_over(self) -> None:
         await self._driver.work_calls.end()
         await self._hand_over()
-        await self._driver.in_thread(lambda: None)  # the vote for the successor is answered once it is saved
+        if not self._may_lead():
+            await self._driver.in_thread(lambda: None)  # the vote for the successor is answered once it is saved
 
     async def _hand_over(self) -> None:
         """Try once to let another voter lead. A leader that finds no successor leads on."""
