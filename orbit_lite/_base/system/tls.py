@@ -93,7 +93,8 @@ def why_unusable(error: OSError) -> str:
     if _OTHER_KEY.search(reason):
         return f"the key belongs to another certificate ({reason})"
     if _UNREADABLE.search(reason):
-        return f"no usable PEM ({reason}): it must be whole, in UTF-8, with real line breaks and without indentation"
+        form = "whole, in UTF-8, without indentation, and with LF or CRLF as real line breaks"
+        return f"no usable PEM ({reason}): it must be {form}"
     return reason
 
 
