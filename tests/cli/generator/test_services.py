@@ -110,7 +110,7 @@ def test_open_call_says_what_it_needs(notes):
     with pytest.raises(TypeError, match=r"Older\.add .* generate the stub again"):
         open_call(Older(Channel()).add)
     for wrong in notes.NotesStub.add, notes.NotesStub(Channel()).chat([]), "/notes.Notes/Add", AsyncMock():
-        with pytest.raises(TypeError, match=r"as in open_call\(stub.chat\)"):
+        with pytest.raises(TypeError, match=r"as in open_call\(stub.get\)"):
             open_call(wrong)
 
 
