@@ -171,9 +171,7 @@ class Requests(Patience):
             end.set_result(None)
 
     def _announce(self) -> asyncio.Task[None] | None:
-        if self._writer is None or self._call.resumes:
-            return None
-        return self._writer.announce(self._call.id)
+        return None if self._writer is None else self._writer.announce(self._call)
 
     def _refuse_after_end(self) -> None:
         """Raise CommitRefused if the method has failed or was cut off: a retry must find what a crash would leave."""

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Coroutine
 from typing import Any, Final
 
+from orbit_lite.actors.call import ActorCall
 from orbit_lite.actors.calls.cell import Surroundings
 from orbit_lite.errors import OrbitError, StateUnavailable, StateUnknown
 from orbit_lite.model.records import ANSWERS_KEPT, Records
@@ -21,6 +22,8 @@ Delivery = tuple[int, int]
 PAUSE: Final = 1.0
 #: Milliseconds for which a lost attempt can be resumed. The rest of the answers' lifetime is for the attempt to run.
 _RESUMABLE_MS: Final = int(1000 * ANSWERS_KEPT / 2)
+#: Tries to save a provisional stop: a cut-off node can come between with two writes, and a read can lag.
+_ANNOUNCEMENTS: Final = 4
 
 
 class Stops:
@@ -30,6 +33,10 @@ class Stops:
         self._shared = shared
         #: For each scheduled call, the tasks that save its stops, and then its attempts, oldest first.
         self._tasks: dict[Delivery, list[asyncio.Task[Any]]] = {}
+
+    def has_version_8(self) -> bool:
+        """Return whether all members check, as they apply a stop, which stop it replaces."""
+        return self._shared.has_version_8()
 
     def add_attempt(self, delivery: Delivery, task: asyncio.Task[Any]) -> None:
         """Put the task of an attempt behind all earlier tasks."""
@@ -85,26 +92,46 @@ class StopWriter:
         self._is_announced = False
         self._is_counted = False
 
-    def announce(self, attempt: str) -> asyncio.Task[None] | None:
+    def announce(self, call: ActorCall) -> asyncio.Task[None] | None:
         """Begin to save the provisional stop, and return the task that does so. Return None if it needs no saving."""
         if self._is_announced:
             return None
         if self._announcement is None or self._announcement.done():
             if self._provisional is NO_STOP:
-                self._provisional = Stop.provisional(attempt, self.records.now() + _RESUMABLE_MS)
-            self._announcement = self._stops.begin_saving(self.delivery, self._announce())
+                self._provisional = self._own_stop(call.id)
+            self._announcement = self._stops.begin_saving(self.delivery, self._announce(call))
         return self._announcement
 
-    async def _announce(self) -> None:
-        await _ahead(self.records.save_stop(*self.delivery, self._provisional, replaces=NO_STOP, is_fresh=False))
+    def _own_stop(self, attempt: str) -> Stop:
+        """Return a provisional stop that differs from the resumed one, which its lost attempt may still withdraw."""
+        if self.resumed.attempt:
+            return self.resumed._replace(until=self.resumed.until + 1)
+        return Stop.provisional(attempt, self.records.now() + _RESUMABLE_MS)
+
+    async def _announce(self, call: ActorCall) -> None:
+        """Save the provisional stop, also over one that a cut-off node has saved or withdrawn late.
+
+        That node has made no request, since it was still waiting for its write.
+        """
+        found = self.resumed
+        for tries in range(_ANNOUNCEMENTS):
+            await _ahead(self._save(self._provisional, replaces=found, is_fresh=tries > 0))
+            found = await self.records.stop_of(*self.delivery, is_fresh=tries > 0)
+            is_final = bool(found.reason) and self.records.now() >= found.until
+            if found == self._provisional or is_final or call.is_over or call.ending is not None:
+                break
         self._is_announced = True
+
+    def _save(self, stop: Stop, *, replaces: Stop | None, is_fresh: bool = True) -> Awaitable[None]:
+        is_atomic = self._stops.has_version_8()
+        return self.records.save_stop(*self.delivery, stop, replaces=replaces, is_fresh=is_fresh, is_atomic=is_atomic)
 
     async def forbid_resuming(self) -> None:
         """Make the saved provisional stop hold at once, before a change that the next attempt could not recognise."""
-        stop = self.resumed if self.resumed.attempt else self._provisional
+        stop = self._provisional
         if stop is not NO_STOP:
             self._forbidden = stop
-            work = _ahead(self.records.save_stop(*self.delivery, stop._replace(until=0), replaces=stop))
+            work = _ahead(self._save(stop._replace(until=0), replaces=stop))
             self._announcement = self._stops.begin_saving(self.delivery, work)
             await asyncio.shield(self._announcement)
 
@@ -123,7 +150,7 @@ class StopWriter:
         if self._forbidden is not NO_STOP:
             await self._write(self.resumed, replaces=self._forbidden._replace(until=0))
         if self._provisional is not NO_STOP:
-            await self._write(NO_STOP, replaces=self._provisional)
+            await self._write(self.resumed, replaces=self._provisional)
 
     async def _write(self, stop: Stop, *, replaces: Stop | None) -> bool:
         async def write() -> None:
@@ -131,7 +158,7 @@ class StopWriter:
                 await asyncio.wait([self._announcement])
             while True:
                 try:
-                    await self.records.save_stop(*self.delivery, stop, replaces=replaces)
+                    await self._save(stop, replaces=replaces)
                 except OrbitError as error:
                     _log.debug("the stop of scheduled call %d is not saved yet: %s", self.delivery[0], error)
                     await asyncio.sleep(PAUSE)

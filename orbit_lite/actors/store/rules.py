@@ -523,7 +523,8 @@ class RecordsState(Layers):
             actor, call = stored
             moved = lite.RecordedCall.FromString(bytes(call))
             if update.made_calls:
-                if update.next_ms == call.next_ms:
+                is_expected = all(call.made_calls.get(key, "") == text for key, text in update.expected_calls.items())
+                if is_expected and update.next_ms == call.next_ms:
                     moved.made_calls = _with_made_calls(call.made_calls, update.made_calls)
                     self._replace(actor, call, moved)
                 return

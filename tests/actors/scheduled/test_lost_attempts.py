@@ -8,7 +8,8 @@ from datetime import timedelta
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, Jobs, Queue, actor, due_time, read_only, retryable
-from orbit_lite.model.stops import STOPPED
+from orbit_lite.actors.store.journal import Journal
+from orbit_lite.model.stops import NO_STOP, STOPPED, Stop
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -98,6 +99,11 @@ class Cashier:
         await asyncio.sleep(5)
         await self._account().book(2)
 
+    async def call_later(self) -> None:
+        self.times.append("begun")
+        await asyncio.sleep(1)
+        await self.call()
+
     async def read(self) -> None:
         await self._account().lines()
         await asyncio.sleep(5)
@@ -185,6 +191,49 @@ async def outcome(cluster, key):
 @virtual_time
 async def test_a_method_runs_again_unless_that_could_repeat_a_change(cluster, method, downtime, expected):
     assert await crash(cluster, method, downtime=downtime) == expected
+
+
+@pytest.mark.parametrize("arrival", ["before the next attempt", "before its call", "after its call"])
+@virtual_time
+async def test_the_late_writes_of_a_cut_off_attempt_leave_the_next_attempts_stop(cluster, times, monkeypatch, arrival):
+    """A node is cut off while it saves its provisional stop. Once it is back, it takes that stop back."""
+    update = Journal.update
+    late = []
+    journals = []
+
+    async def hold_first_stop(journal, change):
+        if change.made_calls and not late:
+            late.append(change)
+            if arrival == "before the next attempt":
+                await update(journal, change)
+            await asyncio.Event().wait()
+        await update(journal, change)
+
+    start = Journal.__init__
+    monkeypatch.setattr(
+        Journal, "__init__", lambda self, *args, **more: journals.append(self) or start(self, *args, **more)
+    )
+    monkeypatch.setattr(Journal, "update", hold_first_stop)
+    await cluster.actor(Cashier, "a").plan("call_later")
+    await asyncio.sleep(2)
+    cluster.kill("n1")
+    cluster.restart("n1")
+    while len(times) < 2:  # noqa: ASYNC110
+        await asyncio.sleep(0.1)
+    [stale] = late
+    if arrival == "before its call":
+        await update(journals[-1], stale)
+    await asyncio.sleep(2)
+    assert await cluster.actor(Account, "a").lines() == [1]
+    if arrival == "after its call":
+        await update(journals[-1], stale)
+    await journals[-1].save_stop(stale.number, stale.due_ms, NO_STOP, replaces=Stop.read(stale.made_calls))
+
+    cluster.kill("n1")
+    await asyncio.sleep(HOUR)
+    cluster.restart("n1")
+    await asyncio.sleep(60)
+    assert await outcome(cluster, "a") == ([1], ["parked"])
 
 
 @virtual_time
