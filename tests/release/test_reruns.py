@@ -27,9 +27,16 @@ async def play(folder, port, names, *codes):
             return [await client.actor("Account", name).invoke("lines") for name in names], problems
 
 
-async def test_the_last_releases_results_have_no_digest_and_fit_any_arguments(last, tmp_path, reserve_port):
-    outcome = await play(tmp_path, reserve_port(), ["settle equal", "settle timed"], last, None)
+async def test_the_results_of_0_15_0_have_no_digest_and_fit_any_arguments(code_of, tmp_path, reserve_port):
+    outcome = await play(tmp_path, reserve_port(), ["settle equal", "settle timed"], code_of("4d2c1fbf"), None)
     assert outcome == ([[1, 2, 3], [1, 2, 3]], ["", ""])
+
+
+async def test_the_last_releases_results_fit_only_their_arguments(last, tmp_path, reserve_port):
+    lines, problems = await play(tmp_path, reserve_port(), ["settle equal", "settle timed"], last, None)
+    assert lines == [[1, 2, 3], [1, 2]]
+    assert problems[0] == ""
+    assert "other arguments" in problems[1]
 
 
 async def test_the_last_release_reads_our_results_and_repeats_no_transaction(last, tmp_path, reserve_port):
