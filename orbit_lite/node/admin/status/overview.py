@@ -30,6 +30,7 @@ from orbit_lite.node.admin.status.seconds import (
     percentile,
     rank_of,
     together,
+    without_exception,
 )
 
 _MOST_METHODS = 12
@@ -133,7 +134,7 @@ def overview(state: ClusterState, *, is_redacted: bool = False) -> dict[str, Jso
         "nodes": [_node(member, state, span, is_redacted) for member in members],
         "load": _load([member.seconds for member in everybody], span),
         "types": _types(state.members),
-        "methods": _methods(answers),
+        "methods": _methods(answers, is_redacted),
         "transactions": [_transaction(view, is_redacted) for view in state.transactions[:_MOST_ROWS]],
         "transactions_in_doubt": len(state.transactions),
         "recorded": [_recorded(actor, call, is_redacted) for actor, call in shown],
@@ -248,7 +249,7 @@ def _types(members: Sequence[WatchedMember]) -> list[Json]:
     ]
 
 
-def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
+def _methods(answers: Sequence[NodeActivity], is_redacted: bool) -> list[Json]:
     """Return each method's calls, errors and latencies in the last minute: failing methods first, then the slowest.
 
     The calls of a workflow are its runs that have ended. Its row also has the number of launches. Other system
@@ -271,12 +272,13 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
     rows: list[tuple[tuple[int, int], Json]] = []
     for name, methods in parts.items():
         latencies, errors = together(method.latencies for method in methods), sum(method.errors for method in methods)
+        problem = next((quote(method.problem) for method in methods if method.problem), "")
         row: Json = {
             "method": quote(name, LONGEST_NAME),
             "calls": latencies.total(),
             "launches": launches.get(name),
             "errors": errors,
-            "problem": next((quote(method.problem) for method in methods if method.problem), ""),
+            "problem": without_exception(problem) if is_redacted else problem,
             "median": percentile(latencies, 50) / 1000,
             "slow": percentile(latencies, 99) / 1000,
         }

@@ -151,6 +151,11 @@ def _kind_of_error(labels: Mapping[str, str]) -> str:
     return f"{labels['exception_type']} ({kind})" if "exception_type" in labels else kind
 
 
+def without_exception(problem: str) -> str:
+    """Return only the code of an `ActiveMethod.problem` that names an exception's class, too."""
+    return problem.rpartition(" (")[2].removesuffix(")")
+
+
 def _as_users_count(counts: _Counts) -> _Counts:
     """Return the calls of plain methods, and of each workflow its runs and launches.
 

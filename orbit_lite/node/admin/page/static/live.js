@@ -42,7 +42,8 @@ function present() {
 function forgetState() {
   if (!latestState) return;
   const nodes = latestState.nodes.map(node => ({ ...node, problems: ["…"] }));
-  latestState = { ...latestState, is_redacted: null, nodes, events: [], queues: [], recorded: [], transactions: [] };
+  const methods = latestState.methods.map(method => ({ ...method, problem: method.problem && "…" }));
+  latestState = { ...latestState, is_redacted: null, nodes, methods, events: [], queues: [], recorded: [], transactions: [] };
   present();
   if (!isLive) lost(latestState);
 }
