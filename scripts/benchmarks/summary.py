@@ -16,6 +16,7 @@ from benchmarks.actors import actors, durable, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT
 from benchmarks.cluster import containers, deploy, distance, failover, raft
 from benchmarks.network import (
+    compressions,
     costs,
     failed_calls,
     first_reply,
@@ -102,6 +103,10 @@ TABLES = {
         for row in streams.ROWS
     ),
     large.SCENARIO: tuple(Figure(row.text, large.SCENARIO, row.text, "cpu_us") for row in large.ROWS),
+    compressions.SCENARIO: tuple(
+        Figure(message, compressions.SCENARIO, compressions.case(message, None), "cpu_us")
+        for message in compressions.MESSAGES
+    ),
     pythons.SCENARIO: tuple(Figure(case, pythons.SCENARIO, case, "cpu_us") for case in pythons.CASES),
     "start": tuple(
         Figure(
@@ -252,6 +257,7 @@ def renewed(page: str, run: Run, caption: str) -> str:
             expectations.SCENARIO: _expectation_rows(run.results, others),
             ladder.SCENARIO: _ladder_rows(run.results, others),
             large.SCENARIO: _large_rows(run.results, others),
+            compressions.SCENARIO: _compression_rows(run.results),
             pythons.SCENARIO: _python_rows(run.results, others),
             OPERATIONS: _operation_rows(run.results, others),
             COSTS: _cost_rows(run.results),
@@ -389,6 +395,21 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
                 *(elsewhere(figure).get(name, "") for name in measured),
                 *[", ".join(beside(figure))] * compares,
             ]
+
+
+def _compression_rows(results: Results) -> Iterator[list[str]]:
+    """Yield each message's bytes and CPU in each compression."""
+
+    def cell(message: str, compression: str | None, metric: str) -> str:
+        found = results.spread(compressions.SCENARIO, compressions.case(message, compression), OURS, metric)
+        return "" if found is None else _rounded(found.median)
+
+    units = {"bytes": "bytes", "cpu_us": "CPU µs"}
+    columns = [(compression, metric) for metric in units for compression in compressions.COMPRESSIONS]
+    yield ["message", *(f"{units[metric]}, {compression or 'plain'}" for compression, metric in columns)]
+    yield ["---", *["---:"] * len(columns)]
+    for message in compressions.MESSAGES:
+        yield [message, *(cell(message, *column) for column in columns)]
 
 
 def _retry_rows(results: Results) -> Iterator[list[str]]:
