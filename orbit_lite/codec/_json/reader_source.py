@@ -25,6 +25,7 @@ from orbit_lite.codec._json.source import (
 from orbit_lite.codec._json.tables import Column, Table
 from orbit_lite.codec.encoder import _choose
 from orbit_lite.codec.plan import UNSET, FieldPlan
+from orbit_lite.codec.redaction import can_hold_secret
 
 #: Returns the code that stores the value of an expression.
 Store = Callable[[str], str]
@@ -157,6 +158,14 @@ def _second_member(table: Table, members: Mapping[str, Json], chosen: str) -> Va
     return ValueError(f"{shown(first)} is given too, and only one of {column.field.oneof} may be")
 
 
+def _no_object(cls: Any, value: Json) -> ValueError:
+    """Return the error for a value in place of a message's object. A text may be unparsed JSON with its secrets."""
+    expected = f"an object ({name_of(cls)})"
+    if isinstance(value, str) and can_hold_secret(cls):
+        return ValueError(f"expected {expected}, got a string, which is not shown because it may have a secret")
+    return leaves.unexpected(expected, value)
+
+
 def _field_of(table: Table, key: Any) -> FieldPlan | None:
     """Return the field or the extension that a member of an object stands for, if any."""
     found = table.by_key.get(key) or known_extensions(table.cls).get(key)
@@ -184,7 +193,7 @@ _NAMES: Names = {
     "field_of": _field_of,
     "new": object.__new__,
     "new_key": _new_key,
-    "no_object": lambda cls, value: leaves.unexpected(f"an object ({name_of(cls)})", value),
+    "no_object": _no_object,
     "second_member": _second_member,
     "step_of": lambda table, key: f".{key if key in table.by_key else shown(key)}",
     "unexpected": leaves.unexpected,

@@ -315,3 +315,11 @@ def test_the_check_of_a_range_for_pydantic_does_not_repeat_a_secret(make):
     [problem] = raised.value.errors()
     assert "pin: the value does not fit" in problem["msg"]
     assert str(NUMBER) not in problem["msg"]
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_json_text_in_place_of_an_object_is_not_quoted(cls, is_nested):
+    text = f'{{"password": "{WORD}"}}'
+    with pytest.raises(JsonError, match="an object") as caught:
+        from_json(cls, {"inner": text} if is_nested else text)
+    assert WORD not in str(caught.value)
