@@ -36,7 +36,6 @@ class ActorCaller(Finder, Protocol):
         *,
         timeout: float | None = None,
         keyed_id: str = "",
-        is_lasting: bool = False,
     ) -> Json:
         """Call an actor's method, and return its result. Raises OrbitError.
 
@@ -46,7 +45,6 @@ class ActorCaller(Finder, Protocol):
             args: its arguments, as JSON values.
             timeout: the time limit in seconds; None means the caller's default.
             keyed_id: the call's id if it has an idempotency key; see `actors.idempotency`.
-            is_lasting: whether that key lasts a day; see `actors.step_keys`.
         """
         ...
 

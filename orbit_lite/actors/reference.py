@@ -24,7 +24,6 @@ from orbit_lite.actors.queries.query import IndexStatus, ListIndexes, Query, Sea
 from orbit_lite.actors.registry import ActorType, actor_type_of
 from orbit_lite.actors.runs.query import FindRuns
 from orbit_lite.actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
-from orbit_lite.actors.step_keys import is_lasting_key
 from orbit_lite.actors.subscriptions import publishing
 from orbit_lite.actors.subscriptions.events import check_cursor
 from orbit_lite.actors.subscriptions.subscription import Subscription
@@ -143,15 +142,7 @@ class ActorRef:
         """
         if idempotency_key is not None:
             key = _chosen_id(idempotency_key, _KEY)
-            return invoke_once(
-                self._caller,
-                self.reference,
-                method,
-                args,
-                timeout=limit_of(timeout),
-                key=key,
-                is_lasting=is_lasting_key(key),
-            )
+            return invoke_once(self._caller, self.reference, method, args, timeout=limit_of(timeout), key=key)
         return self._caller.invoke(self.reference, method, args, timeout=limit_of(timeout))
 
     def stream(self, method: str, *args: Json, timeout: Duration | None = None) -> AsyncGenerator[Json, None]:
@@ -221,8 +212,7 @@ class ActorAccess:
             timeout: the time limit of each call. None means the default of the node or client.
             idempotency_key: names one change of a durable actor, as a web request's Idempotency-Key does. For at least
                 ten minutes, the same call with this key gets the first result or error, and does not run again. A
-                different call with this key raises IdempotencyKeyReused. Read-only methods ignore the key. If the key
-                contains the running step's `step_key()`, its result lasts a day.
+                different call with this key raises IdempotencyKeyReused. Read-only methods ignore the key.
         """
         if isinstance(actor, str):
             if idempotency_key is not None:
@@ -230,10 +220,8 @@ class ActorAccess:
             if timeout is not None:
                 raise Misuse(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
-        if idempotency_key is None:
-            return proxy_to(actor, key, self._way(), limit_of(timeout))
-        once = _chosen_id(idempotency_key, _KEY)
-        return proxy_to(actor, key, self._way(), limit_of(timeout), once, is_lasting=is_lasting_key(once))
+        once = "" if idempotency_key is None else _chosen_id(idempotency_key, _KEY)
+        return proxy_to(actor, key, self._way(), limit_of(timeout), once)
 
     async def transact(
         self,
@@ -554,9 +542,7 @@ class ActorContext(ActorAccess):
             if _actor_type(to._actor_type.cls)._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
             once = keyed_id(to._idempotency_key, method, arguments)
-            is_lasting = to._is_lasting and self._cell is not None and self._cell.shared.has_version_8()
-            arguments = keyed_calls.with_key(once, method, arguments, is_lasting=is_lasting)
-            method = WORKFLOW
+            method, arguments = WORKFLOW, keyed_calls.with_key(once, method, arguments)
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
         recorder.schedule(call)
         return call.name
@@ -732,8 +718,7 @@ class ActorContext(ActorAccess):
 
         If the node crashes before the result is saved, the function runs again, and repeats its SQL, mails and
         requests. Give such effects `step_key()` as their idempotency key. Only changes of durable actors happen exactly
-        once, in a step that is an actor's method or `self.context.transact`. Give a plain function's calls of actors
-        keys that contain `step_key()`.
+        once, in a step that is an actor's method or `self.context.transact`.
 
         A function that is a workflow starts a child run. A plain `def` function runs on a thread, but an actor's `def`
         method does so only if it has `@blocking`.

@@ -99,8 +99,6 @@ class InvocationRequest:
         transaction: the transaction to which the call belongs, if any. Such a call returns a `Tentative`: its result
             together with the actor's lock and uncommitted change.
         call_id: an id that is the same in all attempts of the call. Empty for a call that is never retried.
-        is_lasting: asks a durable actor to keep the result for a day. It counts only if the id comes from an
-            idempotency key. Older nodes ignore it.
     """
 
     reference: AddressableReference
@@ -110,7 +108,6 @@ class InvocationRequest:
     transaction: TransactionContext | None = None
     call_id: str = ""
     attempt: Attempt = Attempt.FIRST
-    is_lasting: bool = False
 
 
 def is_internal(request: InvocationRequest) -> bool:

@@ -195,7 +195,7 @@ def invocation_requests() -> SearchStrategy[model.InvocationRequest]:
     """Draw requests for actor calls, whose arguments are a JSON array.
 
     The arguments are plain values, or objects with the keys `value` and `type_name`, as Orbit-RS sends them. The fields
-    `transaction`, `call_id`, `attempt` and `is_lasting` keep their defaults, because Orbit-RS's message lacks them.
+    `transaction`, `call_id` and `attempt` keep their defaults, because Orbit-RS's message has no place for them.
     """
     raw = st.lists(json_values(max_leaves=4), max_size=3)
     arguments = (raw | raw.map(_wrapped)).map(lambda values: dump_json("", values))

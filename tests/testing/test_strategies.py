@@ -56,8 +56,8 @@ def test_every_strategy_of_the_module_draws() -> None:
 
 
 #: Orbit-RS's InvocationRequestProto has no place for these fields, and drawn messages must survive that wire.
-#: tests/actors/wire/test_participation.py and test_calls.py vary them on the wires that have them.
-NOT_DRAWN = {(InvocationRequest, name) for name in ("transaction", "call_id", "attempt", "is_lasting")}
+#: tests/actors/wire/test_participation.py varies them on the wire that has them.
+NOT_DRAWN = {(InvocationRequest, name) for name in ("transaction", "call_id", "attempt")}
 
 
 def classes_in(hint):

@@ -17,9 +17,6 @@ RESTORED_LASTING: Final = f"{RESTORED} lately"
 #: A suffix for the result of a transaction whose id a user has chosen. Such a result is *lasting*: it is kept for a
 #: day; see `retention`.
 LASTING: Final = "\r"
-#: The same for the answer to a call whose idempotency key lasts a day, and for the notes about it. It is longer, since
-#: the message of a failure may end with a line break.
-LASTING_ANSWER: Final = f"\r\t{LASTING}"
 #: Prefix of a transaction's id, under which its actors are kept as a JSON array. This is an answer of the actor NOTE.
 ACTORS_OF: Final = f"{NOTE}actors "
 #: Prefix of the id of a call without an idempotency key, under which its method and its answer's stamp are kept.
@@ -61,11 +58,6 @@ def failure_in(answer: str) -> Failure | None:
     if kind.startswith(_UNIQUE):
         return Failure(message, violation=tuple(json.loads(kind[len(_UNIQUE) :])))
     return Failure(message, kind)
-
-
-def in_place_of(answer: str, stand_in: str) -> str:
-    """Return the text to store for `stand_in`, so that it lasts as long as the stored `answer` that it replaces."""
-    return stand_in + LASTING_ANSWER if answer.endswith(LASTING_ANSWER) else stand_in
 
 
 def without_holder(text: str, may_query: Callable[[str], bool] = lambda _: False) -> str:

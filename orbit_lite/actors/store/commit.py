@@ -9,7 +9,7 @@ from typing import Final
 
 from orbit_lite._base.runtime.futures import Batched
 from orbit_lite.actors.model.limits import change_problem
-from orbit_lite.actors.store.answers import Failure, failure_in, in_place_of
+from orbit_lite.actors.store.answers import Failure, failure_in
 from orbit_lite.actors.store.entry import WITH_RELEASES, write_commit
 from orbit_lite.actors.wire.records import UNWRITABLE, pack_change
 from orbit_lite.errors import OrbitError, SerializationError
@@ -214,10 +214,7 @@ def _size(change: Change) -> int:
 
 
 def _shortened(answers: Mapping[str, str]) -> dict[str, str]:
-    return {
-        call: answer if len(answer) <= _SHORT else in_place_of(answer, _stand_in(call, answer))
-        for call, answer in answers.items()
-    }
+    return {call: answer if len(answer) <= _SHORT else _stand_in(call, answer) for call, answer in answers.items()}
 
 
 def _stand_in(call: str, answer: str) -> str:

@@ -1,7 +1,7 @@
 """How long the store keeps results. Time is divided into numbered *spans*, and all results of one span expire together.
 
-A result is saved under the present span. A lasting result is saved under a span that lies a day ahead, and so expires
-a day later. It is that of a transaction whose id a user has chosen, or of a call whose key contains its step's key.
+A result is saved under the present span. A lasting result, that of a transaction whose id a user has chosen, is saved
+under a span that lies a day ahead, and so expires a day later.
 """
 
 from __future__ import annotations
@@ -12,16 +12,13 @@ from orbit_lite.actors.store.answers import LASTING, RESTORED_LASTING
 from orbit_lite.model.records import ANSWERS_KEPT
 
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
-DAY_MS: Final = 86_400_000
-_DAY: Final = DAY_MS // SPAN_MS
+_DAY: Final = 86_400_000 // SPAN_MS
 #: Lasting results use only the multiples of this number as spans, since a look-up may have to search each span.
 _STEP: Final = _DAY // 4
-#: Only the answers and notes whose ids begin like this can be lasting: they come from an idempotency key.
-MAY_LAST: Final = "="
 
 
 def span_of(id: str, result: str | None, now: int) -> int:
-    """Return the span under which a result, or a note about it, is saved during the span `now`."""
+    """Return the span under which the result of a transaction, or a note about it, is saved during the span `now`."""
     is_lasting = id == RESTORED_LASTING or (result is not None and result.endswith(LASTING))
     return _lasting_span(now) if is_lasting else now
 

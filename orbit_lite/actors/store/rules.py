@@ -9,7 +9,7 @@
 - **Results** of calls and transactions are kept for two to three spans of `SPAN_MS` by the cluster's clock, which the
   entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
   the oldest results is refused, because nobody knows any more whether it was aborted. The result of a transaction whose
-  id a user has chosen lasts a day longer, and so may that of a call with an idempotency key; see `retention`.
+  id a user has chosen lasts a day longer; see `retention`.
 - **A scheduled call** disappears in the entry in which its receiver commits the answer.
 - **The parts** of a large commit are rows in a space that belongs to their author. They are deleted when a commit names
   them, when their author begins another large commit, or when the author is forgotten.
@@ -27,11 +27,11 @@ from heapq import merge
 from operator import attrgetter
 from typing import Final
 
-from orbit_lite.actors.store.answers import ACTORS_OF, LASTING, LASTING_ANSWER, NOTE, RESTORED_LASTING, failure_in
+from orbit_lite.actors.store.answers import ACTORS_OF, LASTING, NOTE, RESTORED_LASTING, failure_in
 from orbit_lite.actors.store.entry import Entry, StoredCommit, read_commit
 from orbit_lite.actors.store.index_entries import IndexEntries
 from orbit_lite.actors.store.layers import Answer, Layers, Recent, Result, StoredCall, StoredSpace, Tables
-from orbit_lite.actors.store.retention import MAY_LAST, SPAN_MS, lasting_spans, span_of
+from orbit_lite.actors.store.retention import SPAN_MS, lasting_spans, span_of
 from orbit_lite.actors.store.rows import NO_SPACE, Rows
 from orbit_lite.codec.wire import varint
 from orbit_lite.errors import quote
@@ -153,7 +153,7 @@ class RecordsState(Layers):
         result = self.recent.results.get(key) or self.before.results.get(key)
         if result is None and after <= self.before.since:  # a look-up in the tables takes longer than a commit
             spans: Sequence[int] = range(self._span, self.oldest_span - 1, -1)
-            if actor in ("", NOTE) or call == RESTORED_LASTING or call.startswith(MAY_LAST):
+            if actor in ("", NOTE) or call == RESTORED_LASTING:
                 spans = [*lasting_spans(self._span), *spans]
             result = self.tables.result(call, actor, spans)
         return result if result is not None and self._is_kept(result[0]) and result[1] > after else None
@@ -433,12 +433,10 @@ class RecordsState(Layers):
             answers = {**answers, **change.repeated}
             if new := [(self._span, *one) for one in change.repeated.items() if delivery_of(one[0]) is None]:
                 recent.repeated[actor] = [*self.repeated(actor), *new][-MOST_REPEATED:]
-        for id, answer in answers.items():
-            if answer.endswith(LASTING_ANSWER) and id.startswith(MAY_LAST):
-                self._remember(id, answer, actor)
-            elif "/" not in id or (delivery := delivery_of(id)) is None:
-                recent.results[id, actor] = self._span, self.head.index, answer
-            elif failure_in(answer) is None:  # a scheduled call keeps no answer: it is removed or retried
+        for id in answers:
+            if "/" not in id or (delivery := delivery_of(id)) is None:
+                recent.results[id, actor] = self._span, self.head.index, answers[id]
+            elif failure_in(answers[id]) is None:  # a scheduled call keeps no answer: it is removed or retried
                 self._answered(*delivery)
         if RESTORED_LASTING in answers:
             self._remember(RESTORED_LASTING, answers[RESTORED_LASTING], actor)
@@ -455,8 +453,8 @@ class RecordsState(Layers):
             fields = name, target, method, arguments.removesuffix(COMPUTED), due, every, self.head.last_number
             recent.keep(actor, lite.RecordedCall(*fields, at_ms=max(1, due), plan_due_ms=plan, plan_ms=plan))
 
-    def _remember(self, id: str, result: str | None, actor: str = "") -> None:
-        self.recent.results[id, actor] = span_of(id, result, self._span), self.head.index, result
+    def _remember(self, transaction: str, result: str | None, actor: str = "") -> None:
+        self.recent.results[transaction, actor] = span_of(transaction, result, self._span), self.head.index, result
 
     def _claim(self, actor: str) -> None:
         """Begin a new activation of the actor. Its epoch (activation number) is the current log entry's index."""

@@ -39,7 +39,6 @@ from orbit_lite.model.messages import PREPARE, WORKFLOW
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _NUMBER, _SHORT_NUMBER, _METHOD = b"\x0a", b"\x12", b"\x18", b"\x20", b"\x2a"
 _UNKNOWN_FIELDS = b"\x1a"
-_IS_LASTING = b"\x50\x01"  # field, wire type and value
 _FORWARDS_TAG, _CALL_ID_TAG = _FORWARDS[0], _CALL_ID[0]
 #: Finds short arguments: their tag, their length and their bracket.
 _ARRAY = re.compile(rb"\x32[\x01-\x7f]\[").search
@@ -82,7 +81,6 @@ class _Call(codec.Message):
     forwards: int = betterproto.uint32_field(7)
     call_id: str = betterproto.string_field(8)
     attempt: int = betterproto.uint32_field(9)
-    is_lasting: bool = betterproto.bool_field(10)
 
 
 # Copies of two messages of orbit.lite. Importing that whole module would take a client longer than its first call.
@@ -111,19 +109,6 @@ def write_call(reference: AddressableReference, method: str, arguments: JsonText
             return _named(reference, method) + fields.encode()
     call = _named(reference, method) + _field(_ARGUMENTS, arguments)
     return call + _field(_CALL_ID, call_id) if call_id else call
-
-
-def write_request(request: InvocationRequest) -> bytes:
-    """Return the encoded InvokeRequest for a request. Raises SerializationError for text without a UTF-8 form."""
-    call = write_call(request.reference, request.method, request.arguments, request.call_id)
-    if request.attempt:
-        call = with_attempt(call, request.attempt)
-    return as_lasting(call) if request.is_lasting else call
-
-
-def as_lasting(call: bytes) -> bytes:
-    """Return an encoded InvokeRequest that asks the actor to keep its result for a day."""
-    return call + _IS_LASTING
 
 
 def with_attempt(call: bytes, attempt: Attempt) -> bytes:
@@ -201,12 +186,7 @@ def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
         _KNOWN[_named.__wrapped__(reference, method)] = reference, method
     attempt = enum_number(state, "attempt", _ATTEMPTS) if "attempt" in state else Attempt.FIRST
     call = InvocationRequest(
-        reference,
-        method,
-        state.get("arguments") or b"[]",
-        call_id=state.get("call_id", ""),
-        attempt=attempt,
-        is_lasting=state.get("is_lasting", False),
+        reference, method, state.get("arguments") or b"[]", call_id=state.get("call_id", ""), attempt=attempt
     )
     return call, state.get("forwards", 0)
 

@@ -21,8 +21,6 @@ from orbit_lite.errors import ConfigurationError
 
 #: In a worker, returns the `step_key()` of the running function; empty outside a step.
 worker_step_key: ContextVar[Callable[[], str]] = ContextVar("orbit_lite.worker_step_key", default=str)
-#: In a worker, the `step_keys.lasting_key()` of the running function.
-worker_lasting_key: ContextVar[str] = ContextVar("orbit_lite.worker_lasting_key", default="")
 #: In a worker, the `due_time()` of the running function in Unix milliseconds, if it has one.
 worker_due: ContextVar[int | None] = ContextVar("orbit_lite.worker_due", default=None)
 #: Is set while this process is a worker that imports the program.

@@ -152,7 +152,6 @@ class WorkerCall:
         call: the function and its arguments.
         step_key: the idempotency key that `step_key()` returns in the worker.
         on_key_read: is called as soon as the function has called `step_key()`.
-        lasting_key: the text that makes an idempotency key in the worker last a day; see `step_keys`.
         due: the time that `due_time()` returns in the worker, in Unix milliseconds.
         is_accepted: whether the function runs for work that the cluster has already accepted: a workflow's step or a
             scheduled call.
@@ -165,7 +164,6 @@ class WorkerCall:
         step_key: str,
         on_key_read: Callable[[], None],
         *,
-        lasting_key: str,
         due: int | None,
         is_accepted: bool,
     ) -> None:
@@ -175,7 +173,8 @@ class WorkerCall:
             raise CannotTravel("the function or an argument cannot travel to a worker process") from error
         self._name = name
         self._annotated = call.annotated
-        self._step = step_key, lasting_key, due
+        self._step_key = step_key
+        self._due = due
         self._on_key_read = on_key_read
         self._is_accepted = is_accepted
         self._is_patient = current_patience.get() is not None
@@ -226,7 +225,7 @@ class WorkerCall:
     def _call_in(self, worker: _Worker) -> Any:
         levels = logs.levels()
         new_levels = None if levels == worker.levels else levels
-        request = self._call, self._step, (self._is_accepted, self._is_patient), new_levels
+        request = self._call, (self._step_key, self._due), (self._is_accepted, self._is_patient), new_levels
         worker.levels = levels
         began = time.monotonic()
         try:

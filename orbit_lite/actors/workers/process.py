@@ -27,7 +27,6 @@ from orbit_lite.actors.workers import (
     is_importing,
     own_node,
     worker_due,
-    worker_lasting_key,
     worker_step_key,
 )
 from orbit_lite.actors.workers.exceptions import pack_error
@@ -114,15 +113,14 @@ def _load(
 def _call(
     read_key: Callable[[str], str],
     call: bytes,
-    step: tuple[str, str, int | None],
+    step: tuple[str, int | None],
     kind: tuple[bool, bool],
     levels: dict[str, int] | None,
 ) -> _Outcome:
     if levels is not None:
         set_levels(levels)
-    step_key, lasting_key, due = step
+    step_key, due = step
     worker_step_key.set(partial(read_key, step_key))
-    worker_lasting_key.set(lasting_key)
     worker_due.set(due)
     is_accepted, is_patient = kind
     if is_accepted:

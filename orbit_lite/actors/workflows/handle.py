@@ -118,7 +118,6 @@ class Target:
         key: the idempotency key of the proxy, if any.
         placement: the options for a new run, such as its queue key and priority.
         is_job: whether each run has an actor of its own, whose key is the run's id; see `for_run`.
-        is_lasting: whether the idempotency key of a start lasts a day; see `step_keys`.
     """
 
     caller: ActorCaller
@@ -129,7 +128,6 @@ class Target:
     key: str = ""
     placement: Placement | None = None
     is_job: bool = False
-    is_lasting: bool = False
 
     def for_run(self, run_id: str) -> Target:
         """Return the target for the run with this id. For a job, that is the actor whose key is the id."""
@@ -187,9 +185,7 @@ class Target:
         name = f"{self.method.name}$start"
         call_id = self.keyed_id(run_id, arguments) or call_id
         args = start_arguments(run_id, arguments, self.placement, waits=waits)
-        view = await self.caller.invoke(
-            self.reference, name, args, timeout=self.timeout, keyed_id=call_id, is_lasting=self.is_lasting
-        )
+        view = await self.caller.invoke(self.reference, name, args, timeout=self.timeout, keyed_id=call_id)
         return cast(RunView, view)
 
     async def ask(

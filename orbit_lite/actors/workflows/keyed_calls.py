@@ -1,8 +1,7 @@
 """Lets a scheduled call carry an idempotency key, although the stored form of a scheduled call has no field for one.
 
-The call is wrapped in a call of the system method WORKFLOW, with the arguments `["once", id, method, arguments]`. A
-fifth argument, `true`, says that the key lasts a day. That text is part of the stored format. The names of the inner
-arguments are saved in a note on their list.
+The call is wrapped in a call of the system method WORKFLOW, with the arguments `["once", id, method, arguments]`. That
+text is part of the stored format. The names of the inner arguments are saved in a note on their list.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ def without_key(call: LaterCall) -> LaterCall:
     """Unwrap a scheduled call that carries an idempotency key. Return any other call unchanged."""
     if not has_key(call.method, call.arguments):
         return call
-    _, _, method, values, *_ = cast(Any, parse_arguments(call.arguments))
+    _, _, method, values = cast(Any, parse_arguments(call.arguments))
     return replace(call, method=method, arguments=render_named(values, inner_names(values)))
 
 
@@ -56,19 +55,17 @@ def as_written(call: LaterCall) -> LaterCall:
     return replace(call, arguments=split_stamps(call.arguments)[0])
 
 
-def with_key(once: str, method: str, arguments: str, *, is_lasting: bool) -> str:
+def with_key(once: str, method: str, arguments: str) -> str:
     """Return the JSON arguments of a system call that makes another call at most once for an idempotency key.
 
     The system call wraps the call of `method` with `arguments`. `without_key` unwraps it again.
 
     Args:
         once: the call id that `keyed_id` has derived from the idempotency key.
-        is_lasting: whether the key lasts a day. Release 0.16.0 cannot read such a call.
     """
     values = parse_arguments(arguments)
     if names_of(values):
         values = noted([*values], {"inside": True, "names": [*names_of(values)]}, Run(ARGUMENT))
     elif any(map(note_of, values)):
         values = noted(values, {"inside": True}, Run(ARGUMENT))
-    wrapped: list[Json] = ["once", once, method, values]
-    return render_arguments([*wrapped, True] if is_lasting else wrapped)
+    return render_arguments(["once", once, method, values])

@@ -43,12 +43,7 @@ class Launch:
             return (await target.start(self.run_id, self.arguments))["id"]
         key = target.keyed_id(self.run_id, self.arguments)
         run: RunRow = await own_runs.operations.starter.start(
-            target.method.name,
-            self.run_id,
-            self.arguments,
-            key=key,
-            is_lasting=target.is_lasting,
-            placement=target.placement,
+            target.method.name, self.run_id, self.arguments, key=key, placement=target.placement
         )
         return run.id
 

@@ -303,13 +303,11 @@ class CallOnce:
 
     Attributes:
         key: the call id that `keyed_id` has derived from the idempotency key.
-        is_lasting: whether that key lasts a day.
     """
 
     key: str
     method: str
     arguments: list[Json]
-    is_lasting: bool = False
 
 
 @dataclass(slots=True)
@@ -393,8 +391,6 @@ def parse(arguments: Sequence[Any]) -> Message:
             return Receipt(run_id)
         case ["once", str(key), str(method), list(values)]:
             return CallOnce(key, method, values)
-        case ["once", str(key), str(method), list(values), True]:
-            return CallOnce(key, method, values, is_lasting=True)
         case ["schedule", str(node), str(method), seen, list(proposed), *run]:
             state = ScheduleState(*seen) if seen else None
             return ScheduleProposal(node, method, state, ScheduleState(*proposed), DueRun(*run) if run else None)

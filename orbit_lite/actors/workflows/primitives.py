@@ -470,7 +470,6 @@ class _StepCaller:
         *,
         timeout: float | None,
         keyed_id: str = "",
-        is_lasting: bool = False,  # never: a workflow's code makes the key before the step has one
     ) -> Any:
         timeout = timeout or 2 * LONGEST_SHARED_STEP
         if not keyed_id:

@@ -52,8 +52,8 @@ def target_of(function: Any) -> Target:
             function.close()
         raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
     method = getattr(getattr(owner, function.__name__), _METHOD)
-    caller, reference, actor_type, timeout, idempotency_key, is_lasting = address_of(owner)
-    return Target(caller, reference, method, actor_type.errors, timeout, idempotency_key, is_lasting=is_lasting)
+    caller, reference, actor_type, timeout, idempotency_key = address_of(owner)
+    return Target(caller, reference, method, actor_type.errors, timeout, idempotency_key)
 
 
 def class_target(function: Any, caller: ActorCaller) -> Target:

@@ -30,7 +30,7 @@ from orbit_lite.actors.subscriptions.subscription import Attempt as Subscription
 from orbit_lite.actors.transactions.running import run_nested, run_transaction
 from orbit_lite.actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
 from orbit_lite.actors.values.arguments import render_arguments
-from orbit_lite.actors.wire.calls import as_lasting, read_result, with_attempt, write_call
+from orbit_lite.actors.wire.calls import read_result, with_attempt, write_call
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, Executed, IndexNotReady, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, Json, Outcome
@@ -237,14 +237,12 @@ class OrbitClient(ActorAccess):
         *,
         timeout: float | None = None,
         keyed_id: str = "",
-        is_lasting: bool = False,
     ) -> Coroutine[Any, Any, Json]:
         """Call an actor's method, and return its result.
 
         Args:
             keyed_id: the id to give the call, if it has an idempotency key. Proxies and actor references derive this id
                 from their `idempotency_key`.
-            is_lasting: whether that key lasts a day, because it contains the running step's `step_key()`.
 
         Raises:
             OrbitError: the call has failed. The error's attribute `executed` says whether the method may have run.
@@ -252,19 +250,10 @@ class OrbitClient(ActorAccess):
         patience = current_patience.get()
         if patience is not None and scope_of(self) is None:
             tries = Tries(is_from_client=True)
-            send = partial(
-                self._invoke,
-                reference,
-                method,
-                held(args),
-                timeout,
-                keyed_id=keyed_id,
-                is_lasting=is_lasting,
-                tries=tries,
-            )
+            send = partial(self._invoke, reference, method, held(args), timeout, keyed_id=keyed_id, tries=tries)
             work = patience.outlast(send, tries)
         elif self._idempotent is None or keyed_id:
-            work = self._invoke(reference, method, args, timeout, keyed_id=keyed_id, is_lasting=is_lasting)
+            work = self._invoke(reference, method, args, timeout, keyed_id=keyed_id)
         else:
             work = self._invoke_by_rules(self._idempotent, reference, method, args, timeout)
         if self._tracing is None or not self._tracing.wants():
@@ -300,7 +289,6 @@ class OrbitClient(ActorAccess):
         first: Way[ShardedPeer] | None = None,
         *,
         keyed_id: str = "",
-        is_lasting: bool = False,
         tries: Tries | None = None,
     ) -> Json:
         """Call an actor's method, and retry the call on other nodes where that is safe.
@@ -321,7 +309,7 @@ class OrbitClient(ActorAccess):
             call_id = tries.call_id = tries.call_id or call_id
         call = write_call(reference, method, render_arguments(args), call_id)
         if keyed_id:
-            call = with_attempt(as_lasting(call) if is_lasting else call, Attempt.KEYED)
+            call = with_attempt(call, Attempt.KEYED)
         elif tries is not None and tries.may_have_run:
             call = with_attempt(call, Attempt.AGAIN)
         began, failover = monotonic(), None

@@ -35,13 +35,12 @@ class _WorkerClient(OrbitClient):
         *,
         timeout: float | None = None,
         keyed_id: str = "",
-        is_lasting: bool = False,
     ) -> Coroutine[Any, Any, Json]:
         if method.endswith("$start") and has_accepted_work.is_set():  # a job's launch has no timeout and no key
             timeout = SPARE + self._request_timeout
             # The form that `origin_of` knows. With the step's key, a retried job finds the runs that it has launched.
             keyed_id = f"{worker_step_key.get()() or secrets.token_hex(16)}/{secrets.token_hex(8)}"
-        return super().invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id, is_lasting=is_lasting)
+        return super().invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
 
 
 class _BlockingWorkerClient(BlockingClient):

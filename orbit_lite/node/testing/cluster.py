@@ -298,7 +298,6 @@ class _Client:
         *,
         timeout: float | None = None,
         keyed_id: str = "",
-        is_lasting: bool = False,
     ) -> Json:
         """Call a method of an actor through any node, and return its result. See `ActorCaller`."""
         scope = current_scope.get()
@@ -308,7 +307,7 @@ class _Client:
 
         async def call(attempt: Attempt, member: Member) -> Json:
             attempt = attempt or (Attempt.KEYED if keyed_id else Attempt.FIRST)
-            request = InvocationRequest(reference, method, text, call_id=name, attempt=attempt, is_lasting=is_lasting)
+            request = InvocationRequest(reference, method, text, call_id=name, attempt=attempt)
             return parse_result(await call_actor(member, request, 0, _PATIENCE if timeout is None else timeout))
 
         return await self._ask(call, timeout)

@@ -1,4 +1,4 @@
-"""Lasting results, of transactions and of calls with a key, are kept for a day in every store."""
+"""The result of a transaction whose id a user has chosen is kept for a day, in every store."""
 
 import asyncio
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import OrbitNode, TransactionInDoubt, actor
-from orbit_lite.actors.store.answers import LASTING, LASTING_ANSWER, RESTORED_LASTING
+from orbit_lite.actors.store.answers import LASTING, RESTORED_LASTING
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.store.postgres.moving import move_records
@@ -104,35 +104,6 @@ async def test_a_restore_puts_the_transactions_of_its_actors_in_doubt_for_as_lon
             await store.records.begin(id)
     for id in (HEX, f"in {HEX}"):
         assert (await store.records.begin(id)).is_committed
-
-
-async def answer(records, answers):
-    await records.commit(ChangeSet([await change(records, ALICE, answers=answers)]))
-
-
-async def test_a_lasting_answer_and_its_note_are_kept_for_a_day(store):
-    ids = "=key:call", "=key"
-    await answer(store.records, dict.fromkeys(ids, f"5{LASTING_ANSWER}"))
-    await store.wait(24 * HOUR)
-    assert [await store.records.answer(ALICE, id) for id in ids] == ["5", "5"]
-    await store.wait(7 * HOUR)
-    assert [await store.records.answer(ALICE, id) for id in ids] == [None, None]
-
-
-async def test_a_restore_puts_a_lasting_answer_in_doubt_for_as_long(store):
-    await answer(store.records, {"=key": f"5{LASTING_ANSWER}"})
-    await answer(store.records, {RESTORED_LASTING: "null"})
-    await store.wait(23 * HOUR)
-    assert "may have undone it" in await store.records.answer(ALICE, "=key")
-
-
-async def test_a_member_forgets_a_failure_that_ends_with_a_line_break_as_the_last_release_does(tmp_path):
-    store = OnDisk(tmp_path)
-    await answer(store.records, {"=key": "!\nrefused\r"})
-    await store.wait(HOUR)
-    assert await store.records.answer(ALICE, "=key") is None
-    await store.records.close()
-    store.machine.close()
 
 
 @pytest.mark.server

@@ -15,7 +15,6 @@ from orbit_lite.actors.wire.calls import (
     with_attempt,
     with_forwards,
     write_call,
-    write_request,
     write_result,
 )
 from orbit_lite.codec.plan import plan_of
@@ -47,15 +46,6 @@ def test_a_call_keeps_its_id_in_all_attempts(call_id: str, attempt: Attempt, for
     read_call(data)
     expected = InvocationRequest(reference, "credit", b"[1]", call_id=call_id, attempt=attempt)
     assert read_call(with_forwards(with_attempt(data, attempt), forwards)) == (expected, forwards)
-
-
-@pytest.mark.parametrize("is_lasting", [False, True])
-def test_a_request_says_whether_its_result_lasts(is_lasting: bool) -> None:
-    actor = AddressableReference.of("Account", "ann")
-    request = InvocationRequest(actor, "pay", b"[]", call_id="=1", attempt=Attempt.KEYED, is_lasting=is_lasting)
-    data = with_forwards(write_request(request), 1)
-    assert read_call(data) == (request, 1)
-    assert InvokeRequest.FromString(data).is_lasting is is_lasting
 
 
 def test_an_unknown_kind_of_attempt_is_refused() -> None:

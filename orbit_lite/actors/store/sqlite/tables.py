@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from orbit_lite._base.system.files import sync
-from orbit_lite.actors.store.answers import LASTING_ANSWER, Failure, failure_in, in_place_of
+from orbit_lite.actors.store.answers import Failure, failure_in
 from orbit_lite.actors.store.layers import Answer, Recent, Record, Result, StoredCall
 from orbit_lite.actors.store.rules import Head
 from orbit_lite.actors.store.sqlite.copies import Copies, Copy
@@ -443,9 +443,9 @@ def _erased(answer: str | None) -> str | None:
     The result must go because it may contain a copy of the deleted data. A retry of the call then gets the placeholder.
     A result without data, such as `null` or `true`, is returned unchanged.
     """
-    if answer is None or answer.removesuffix(LASTING_ANSWER) in ("", "null", "true", "false", _ERASED_RESULT):
+    if answer in (None, "", "null", "true", "false", _ERASED_RESULT):
         return answer
-    return in_place_of(answer, _ERASED_RESULT if failure_in(answer) is None else _ERASED_FAILURE)
+    return _ERASED_RESULT if failure_in(answer or "") is None else _ERASED_FAILURE
 
 
 def _all_erased(answers: str) -> str:

@@ -94,12 +94,7 @@ class Operations:
             if start.launcher is not None and start.run_id is not None:
                 _check_launcher(await self._host.rows.run(start.run_id), start.launcher)
             run = await self.starter.start(
-                method,
-                start.run_id,
-                start.arguments,
-                key=call.id,
-                is_lasting=call.is_lasting,
-                placement=start.placement,
+                method, start.run_id, start.arguments, key=call.id, placement=start.placement
             )
         # A repeated call may be watched for ending its node, and must end soon.
         if start.waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED):
@@ -313,8 +308,7 @@ class Operations:
                 if outer.transaction is not None:
                     raise InvocationFailed.because("is a workflow: give the step the method of its class's proxy")
                 text = render_named(once.arguments, names)
-                key = start_id(once.key, once.method, None, text)
-                await self.starter.start(once.method, None, text, key=key, is_lasting=once.is_lasting)
+                await self.starter.start(once.method, None, text, key=start_id(once.key, once.method, None, text))
                 return None
             stamps = UNSTAMPED if outer.transaction is None else None
             binding = bind(method, names, len(once.arguments)).check()
@@ -322,7 +316,6 @@ class Operations:
         call = ActorCall(self._host.engine.system, cell.reference, once.method)
         call.id = once.key
         call.attempt = Attempt.KEYED
-        call.is_lasting = once.is_lasting
         with self._host.engine.telemetry.wrapped_call(cell.reference, method.name):
             try:
                 return method.write_result(await cast(Any, cell.durable).within_turn(call, method, work), json_copy)

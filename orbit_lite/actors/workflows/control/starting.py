@@ -14,7 +14,6 @@ from orbit_lite.actors.runs.reading import saved_run, saved_trace
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.runs.states import ENDED, RunState
 from orbit_lite.actors.scheduled.schedule import write_arguments
-from orbit_lite.actors.store.retention import DAY_MS
 from orbit_lite.actors.values.arguments import names_of, parse_arguments, render_named
 from orbit_lite.actors.values.changes.stamps import BLANK, INPUT
 from orbit_lite.actors.values.methods import Method
@@ -148,7 +147,6 @@ class Starter:
         *,
         parent: Parent | None = None,
         key: str = "",
-        is_lasting: bool = False,
         placement: Placement | None = None,
     ) -> RunRow:
         """Create a run and return it, or return the existing run with this id or idempotency key.
@@ -159,11 +157,10 @@ class Starter:
             run_id: the run's id, or None to generate one.
             key: the id of the call that starts the run. If the caller has supplied an idempotency key, this id is
                 derived from it (see `keyed_id`). Only such an id is used to look for an existing run.
-            is_lasting: whether that key lasts a day.
         """
         host = self._host
         superseded = None
-        run = await self._run_of_key(key, is_lasting=is_lasting) if reservation_id(key) else None
+        run = await self._run_of_key(key) if reservation_id(key) else None
         if run is not None:
             check_method(run, method)
         elif run_id is not None and (run := await host.rows.run(run_id)) is not None:
@@ -238,15 +235,14 @@ class Starter:
         if run.has_claims:
             host.drop_claims_soon(run)
 
-    async def _run_of_key(self, key: str, *, is_lasting: bool) -> RunRow | None:
+    async def _run_of_key(self, key: str) -> RunRow | None:
         """Return the run that an idempotency key has started, or None if there is none or the key has expired.
 
         Raises:
             IdempotencyKeyReused: the key was used for another method or other arguments.
         """
         run = await self._host.rows.run_of_key(key)
-        kept_ms = DAY_MS if is_lasting else 1000 * ANSWERS_KEPT
-        if run is None or (run.status in ENDED and self._host.now() >= run.ended + kept_ms):
+        if run is None or (run.status in ENDED and self._host.now() >= run.ended + 1000 * ANSWERS_KEPT):
             return None
         if run.key not in (key, ""):
             raise IdempotencyKeyReused("its idempotency key was used before, for another method or other arguments")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from orbit_lite.actors.call import ActorCall
+from hashlib import sha256
+
+from orbit_lite.actors.call import ActorCall, current_call
+from orbit_lite.actors.idempotency import is_from_key, origin_of
 from orbit_lite.actors.runs.rows import key_for
-from orbit_lite.actors.step_keys import current_key
 from orbit_lite.actors.threads import Job
 from orbit_lite.actors.turns.declared import Misuse
+from orbit_lite.actors.workers import worker_step_key
 from orbit_lite.actors.workflows.step_waits import note_key_read
 from orbit_lite.model.participation import PROTECTED
 
@@ -15,8 +18,7 @@ def step_key() -> str:
     """Return an idempotency key for the running step of a workflow.
 
     Every attempt of the step gets the same key, and no other step of any run gets that key. Give it to outside
-    services, or save it in the same transaction as the step's SQL. An actor keeps the result of a call for a day if the
-    call's `idempotency_key` contains it.
+    services, or save it in the same transaction as the step's SQL.
 
     This also works in the actors that the step calls. Raises TypeError outside a step.
     """
@@ -25,6 +27,20 @@ def step_key() -> str:
         raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
     note_key_read()
     return key
+
+
+def current_key() -> str:
+    """Return the idempotency key of the running step, or "" outside a step.
+
+    Unlike `step_key()`, this does not record in this process that the step has read its key.
+    """
+    call = current_call.get()
+    if call is None:
+        return worker_step_key.get()()
+    call_id = call.identify()
+    if is_from_key(call_id):  # its idempotency key has taken the place of the step's
+        return sha256(f"{call.reference} {call_id}".encode()).hexdigest()[:32]
+    return origin_of(call_id)
 
 
 class StepCall(ActorCall):

@@ -11,7 +11,7 @@ from orbit_lite._base.background import Tasks
 from orbit_lite._base.fast import FAST
 from orbit_lite.actors import ActorConfig
 from orbit_lite.actors.model.updates import Topic, Update
-from orbit_lite.actors.wire.calls import home_field, read_result, with_forwards, write_call, write_request
+from orbit_lite.actors.wire.calls import home_field, read_result, with_attempt, with_forwards, write_call
 from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, NodeResolver
 from orbit_lite.model.messages import is_internal
@@ -72,7 +72,9 @@ class PeerStreams:
         Raises NodeNotFound if the node's address is not known. `Invoker.invoke` describes the arguments and the other
         errors.
         """
-        call = write_request(request)
+        call = write_call(request.reference, request.method, request.arguments, request.call_id)
+        if request.attempt:
+            call = with_attempt(call, request.attempt)
         if attempts:
             call = with_forwards(call, attempts)
         _, peer = await self._find(node_id)

@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from orbit_lite.actors.backlog.waits import SPARE, has_spare_time
 from orbit_lite.actors.model.limits import LONGEST_CALL_ID
-from orbit_lite.actors.wire.calls import read_call, read_short, write_request, write_result
+from orbit_lite.actors.wire.calls import read_call, read_short, with_attempt, write_call, write_result
 from orbit_lite.errors import OUTAGE_METADATA, ConversionError, DrainingError, OrbitError, has_met_outage
 from orbit_lite.model import InvocationRequest, JsonText, NodeId
 from orbit_lite.model.ports import PassingHandler
@@ -148,7 +148,7 @@ class ActorsService(lite.ActorsBase):
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
         if (call := check_invocation(request, self._allow)) is not request:
-            data = write_request(call)
+            data = with_attempt(write_call(call.reference, call.method, call.arguments, call.call_id), call.attempt)
         if len(request.call_id) > LONGEST_CALL_ID:
             raise ConversionError("call_id", f"at most {LONGEST_CALL_ID} characters are allowed")
         return data, call, attempts
