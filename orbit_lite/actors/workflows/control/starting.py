@@ -14,7 +14,7 @@ from orbit_lite.actors.runs.reading import saved_run, saved_trace
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.runs.states import ENDED, RunState
 from orbit_lite.actors.scheduled.schedule import write_arguments
-from orbit_lite.actors.values.arguments import names_of, parse_arguments, render_named
+from orbit_lite.actors.values.arguments import names_of, parse_arguments, render_named, without_unknown_fields
 from orbit_lite.actors.values.changes.stamps import BLANK, INPUT
 from orbit_lite.actors.values.methods import Method
 from orbit_lite.actors.workflows.activation.host import RunHost
@@ -72,6 +72,9 @@ async def new_run(
     workflow = host.actor_type.method(method)
     if not is_workflow(workflow.function) or not isinstance(arguments, str):
         raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
+    sees_unknown_fields = host.engine.has_version_8()
+    if not sees_unknown_fields:
+        arguments = without_unknown_fields(arguments)
     binding, arguments, stamps = _as_saved(workflow, arguments, is_child=parent is not None)
 
     now = host.now()
@@ -83,7 +86,7 @@ async def new_run(
     run.defaults, run.default_stamps = defaults_of(binding)
     run.has_order = True
     run.keeps_order = True
-    run.sees_unknown_fields = host.engine.has_version_8()
+    run.sees_unknown_fields = sees_unknown_fields
     run.records_launch = run_id is not None and parent is None
     run.origin = origin if run.records_launch else ""
     if parent is not None:

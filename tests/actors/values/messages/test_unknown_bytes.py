@@ -23,7 +23,7 @@ from orbit_lite.actors.values.changes.stamps import on_doubt
 from orbit_lite.actors.values.forms import form_of
 from orbit_lite.actors.wire.calls import read_result, write_result
 from orbit_lite.actors.workflows.handle import start_id
-from orbit_lite.errors import IdempotencyKeyReused, SerializationError
+from orbit_lite.errors import IdempotencyKeyReused, OrbitError, SerializationError
 from orbit_lite.node.admin.data.repair import with_fields
 from orbit_lite.testing import MemoryNode, virtual_time
 from orbit_lite.testing.strategies import protos
@@ -332,6 +332,34 @@ async def test_a_run_that_release_0_16_may_replay_sees_none_until_it_starts_over
         await node.restart()
         await run.result()
     assert seen == [bytes(Older(path="app")), SENT]
+
+
+@pytest.mark.parametrize("source", ["launch", "call", "step"])
+@virtual_time
+async def test_they_do_not_count_for_the_limits_of_a_run_that_sees_none(source):
+    large = older(path="app", checksum="c" * 800_000)
+
+    async def fetch() -> Older:
+        return large
+
+    @actor("Entry")
+    class Entry:
+        context: ActorContext
+
+        @workflow
+        async def run(self, value: Older) -> Older:
+            return await self.context.step("get", fetch) if source == "step" else value
+
+    async def result(entry):
+        if source == "launch":
+            return await (await node.launch(entry.run, large)).result()
+        return await entry.run(large if source == "call" else Older())
+
+    async with MemoryNode(actors=[Entry]) as node:
+        with pytest.raises(OrbitError, match="past the limit"):
+            await result(node.actor(Entry, "a"))
+        node.system._shared.has_version_8 = lambda: False
+        assert bytes(await result(node.actor(Entry, "b"))) == bytes(Older(path="app"))
 
 
 # ---------------------------------------------------------------- beside release 0.16.0
