@@ -24,6 +24,8 @@ nox.options.sessions = ["lint", "types", f"tests-{RUNNING}"]
 os.environ.setdefault("UV_CONSTRAINT", LOCK.as_uri())  # a URL, because blanks would separate files
 os.environ.setdefault("PYTHONHASHSEED", "0")  # the seed of all draws in tests, see tests/conftest.py
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # else each process that a test starts would compile all modules
+# By itself, pyenv would offer only the Python that .python-version names.
+os.environ["PYENV_VERSION"] = ":".join([os.environ.get("PYENV_VERSION", RUNNING), *PYTHONS])
 
 
 @nox.session

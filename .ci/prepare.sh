@@ -28,6 +28,7 @@ from_conda_forge() {
 
 claimed=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml)
 oldest=${claimed%%$'\n'*} newest=${claimed##*$'\n'}
+export PYENV_VERSION=${PYENV_VERSION:-$newest}:$oldest # else pyenv offers only the Python of .python-version
 tools=$PWD/.cache/tools
 export PATH=$PATH:$tools/actionlint/bin:$tools/mvn/bin:$tools/python$newest/bin:$tools/python$oldest/bin
 optimized=$PWD/.cache/python-optimized
