@@ -63,6 +63,12 @@ _PROFILE = os.environ.get("HYPOTHESIS_PROFILE", "default")
 settings.load_profile(_PROFILE)
 
 _TESTS = Path(__file__).parent
+
+# A failed `assert` of a helper shows its values, as that of a test does. The simulators word their own failures.
+pytest.register_assert_rewrite(
+    *(f"tests.{folder.name}" for folder in _TESTS.iterdir() if folder.is_dir() and folder.name != "simulators")
+)
+
 #: The markers that the sessions of nox give to `--files-with`.
 _SESSION_MARKERS = {"quick", "upgrade", "pypy", "systems", "django"}
 
@@ -182,7 +188,7 @@ def _idle_time(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let the clock advance only while the loop waits in vain. uvloop's clock cannot be replaced."""
     with ExitStack() as stack:
         if not request.config.option.uvloop:
-            from tests.idle_time import idle_time
+            from tests.helpers.idle_time import idle_time
 
             stack.enter_context(idle_time())
         yield

@@ -20,7 +20,8 @@ from orbit_lite.node.backup.archive import Archive
 from orbit_lite.node.backup.keys import Keys
 from orbit_lite.node.security.origin import ORIGIN_FILE, Origin
 from orbit_lite.raft import StoreCorrupt
-from tests.codec import test_descriptors as descriptors
+from tests.helpers.descriptors import class_of
+from tests.helpers.descriptors import field as descriptor_of
 
 LEVELS = 100_000
 TEXT = '{"inner":' * LEVELS + "{}" + "}" * LEVELS
@@ -36,7 +37,7 @@ class Handwritten(Message):
     inner: "Handwritten" = betterproto.message_field(1)  # noqa: RUF009
 
 
-OfPool = descriptors.class_of(descriptors.field("inner", 1, pb.FieldDescriptorProtoType.TYPE_MESSAGE, type_name=".a.M"))
+OfPool = class_of(descriptor_of("inner", 1, pb.FieldDescriptorProtoType.TYPE_MESSAGE, type_name=".a.M"))
 
 
 def nested(wrap, inner):

@@ -17,7 +17,8 @@ from orbit_lite.actors.values.forms import form_of
 from orbit_lite.errors import ClusterError
 from orbit_lite.node.admin.data.repair import with_fields
 from orbit_lite.testing import MemoryNode
-from tests.actors.test_changed_classes import PLACES, REFUSED, Change, deploy, findings_of, renaming
+from tests.actors.changed_classes import PLACES, REFUSED, Change, deploy, renaming
+from tests.helpers.findings import findings_of
 
 pytestmark = pytest.mark.pypy
 

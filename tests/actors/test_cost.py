@@ -12,7 +12,7 @@ from orbit_lite.actors.queries.query import Query
 from orbit_lite.actors.subscriptions.subscription import Subscription
 from orbit_lite.actors.workflows.handle import WorkflowRun
 from orbit_lite.testing import MemoryNode, virtual_time
-from tests.actors.collections.test_cost import counted_lines
+from tests.helpers.tracing import counted_lines
 
 pytestmark = [pytest.mark.pypy, pytest.mark.same_everywhere]
 

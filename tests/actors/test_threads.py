@@ -8,6 +8,7 @@ import pytest
 from orbit_lite import InvocationFailed, actor, blocking, workflow
 from orbit_lite.actors import threads
 from orbit_lite.testing import MemoryCluster, MemoryNode
+from tests.actors.busy_threads import skip
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -51,13 +52,6 @@ async def node():
 
 async def launch(node, keys, *args):
     return [await node.launch(node.actor(Video, key).process, *args) for key in keys]
-
-
-async def skip(monkeypatch, seconds):
-    """Let virtual time pass although threads work."""
-    with monkeypatch.context() as patch:
-        patch.setattr(threads.pool.busy_loops, "values", tuple)
-        await asyncio.sleep(seconds)
 
 
 @pytest.mark.parametrize("how", ["function", "own", "other"])

@@ -17,28 +17,10 @@ from hypothesis import strategies as st
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorError, DescriptorPool, SymbolNotFound
 from orbit_lite.codec.plan import plan_of
+from tests.helpers.descriptors import T, class_of, field, file_of
 
-T = pb.FieldDescriptorProtoType
 REPEATED = pb.FieldDescriptorProtoLabel.LABEL_REPEATED
 PACKAGE = "orbit.test.features"
-
-
-def file_of(*messages: pb.DescriptorProto, name: str = "a.proto", package: str = "a", **more: Any) -> bytes:
-    """Return a serialized proto3 file of these messages."""
-    return encode(
-        pb.FileDescriptorProto(name=name, package=package, syntax="proto3", message_type=list(messages), **more)
-    )
-
-
-def field(name: str, number: int, kind: int = T.TYPE_INT32, label: int = 1, **more: Any) -> pb.FieldDescriptorProto:
-    types: dict[str, Any] = {"type": T.try_value(kind), "label": pb.FieldDescriptorProtoLabel(label)}
-    return pb.FieldDescriptorProto(name=name, number=number, **types, **more)
-
-
-def class_of(*fields: pb.FieldDescriptorProto, name: str = "M", **more: Any) -> type[betterproto.Message]:
-    pool = DescriptorPool()
-    pool.add(file_of(pb.DescriptorProto(name=name, field=list(fields), **more)))
-    return pool.message(f"a.{name}")
 
 
 # ---------------------------------------------------------------- the same bytes
@@ -392,8 +374,8 @@ def test_a_pools_class_reads_compares_and_shows_as_betterprotos_own_methods_do(p
         except AttributeError as error:
             return str(error)
 
-    for field in dataclasses.fields(cls):
-        assert read(getattr, field) == read(betterproto.Message.__getattribute__, field)
+    for each in dataclasses.fields(cls):
+        assert read(getattr, each) == read(betterproto.Message.__getattribute__, each)
 
 
 @given(st.data())

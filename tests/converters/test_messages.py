@@ -45,7 +45,7 @@ from orbit_proto.orbit.shared import (
 )
 
 if TYPE_CHECKING:
-    from tests.converters.conftest import Wire
+    from tests.converters.codecs import Wire
 
 ERROR = MessageContentProto(error=ErrorProto("x"))
 NAMELESS = NodeIdProto(namespace="default")

@@ -24,7 +24,7 @@ from orbit_proto.orbit.consensus import (
 )
 
 if TYPE_CHECKING:
-    from tests.converters.conftest import Wire
+    from tests.converters.codecs import Wire
 
 pytestmark = pytest.mark.quick
 

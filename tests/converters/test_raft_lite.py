@@ -45,7 +45,7 @@ from orbit_proto.orbit.lite import ReadIndexResponse as ReadIndexResponseProto
 from orbit_proto.orbit.lite import SnapshotMeta as SnapshotMetaProto
 
 if TYPE_CHECKING:
-    from tests.converters.conftest import Wire
+    from tests.converters.codecs import Wire
 
 CLUSTER = Configuration("c", (Member(NodeId("a", "n"), "h:1"),))
 META = SnapshotMeta(7, 2, CLUSTER, 0, "ab")

@@ -55,7 +55,7 @@ from orbit_proto.orbit.transactions import (
 )
 
 if TYPE_CHECKING:
-    from tests.converters.conftest import Wire
+    from tests.converters.codecs import Wire
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 ID = TransactionId("t", NodeId("a", "n"), EPOCH)

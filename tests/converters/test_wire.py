@@ -23,7 +23,7 @@ from orbit_lite.testing import strategies as orbit
 from orbit_proto.orbit import consensus, lite, shared, transactions
 
 if TYPE_CHECKING:
-    from tests.converters.conftest import Google, Wire
+    from tests.converters.codecs import Google, Wire
 
 STRING_KEYED = orbit.addressable_references(kinds=[KeyKind.STRING])
 NAMES, NUMBERS = st.text(max_size=20), st.integers(0, (1 << 64) - 1)

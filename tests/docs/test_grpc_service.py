@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.rpc import Aborted, BalancedChannel, Channel, FailedPrecondition, InvalidArgument
 from tests import needs
-from tests.docs.test_pages import _BLOCK, commands
+from tests.docs.pages import _BLOCK, commands
 
 PAGE = (Path(__file__).parents[2] / "docs/app/grpc-service.md").read_text(encoding="utf-8")
 FILES = {name: code for _, name, code in _BLOCK.findall(PAGE) if name}

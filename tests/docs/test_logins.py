@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.rpc import Channel
 from tests import needs
-from tests.interop.web.conftest import ROOT, run_python, serving
+from tests.interop.web.programs import ROOT, run_python, serving
 
 httpx = pytest.importorskip("httpx")
 

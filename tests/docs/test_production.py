@@ -4,34 +4,21 @@ import asyncio
 import re
 import urllib.error
 import urllib.request
-from pathlib import Path
 
 import pytest
 from grpclib.const import Cardinality
 
-from orbit_lite.cli.main import main
 from orbit_lite.rpc import Channel
 from tests import needs
+from tests.docs.production import project
 from tests.laws.serving.callers import Cell
 from tests.laws.serving.ways import PATIENCE, Served
 
+__all__ = ["project"]  # fixtures
+
 pytestmark = [pytest.mark.slow, needs.signals, pytest.mark.parametrize("way", ["run", "workers"])]
 
-PAGES = Path(__file__).parents[2] / "docs/grpc"
 GREET = "/hello.Greeter/Greet"
-
-
-@pytest.fixture(scope="module")
-def project(tmp_path_factory):
-    """A folder with the files of the page, and their generated packages."""
-    pytest.importorskip("grpc_tools")
-    folder = tmp_path_factory.mktemp("production")
-    for page in ("first-service.md", "production.md"):
-        for name, code in re.findall(r"(?ms)^```(?:python|proto) (\S+)\n(.*?)^```", (PAGES / page).read_text("utf-8")):
-            (folder / name).write_text(code, "utf-8")
-    for name in ("hello", "clock"):
-        assert main(["generate", "-I", str(folder), "-o", f"{folder}/{name}_proto", f"{folder}/{name}.proto"]) == 0
-    return folder
 
 
 @pytest.fixture

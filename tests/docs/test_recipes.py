@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from orbit_lite.errors import IoError
-from tests.docs.test_pages import _BLOCK, ROOT
+from tests.docs.pages import _BLOCK, ROOT
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 
 from releases import RELEASES, ROOT, NoHistory, unpack
 from tests import needs
-from tests.docs.test_pages import follow
+from tests.docs.pages import follow
 
 #: What a reader of a page must change: words of the step in "Before you upgrade", the page's text, and the new text.
 #: Empty this table after a release.

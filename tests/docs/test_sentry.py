@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests import needs
-from tests.docs.test_production import project  # noqa: F401  # a fixture
+from tests.docs.production import project  # noqa: F401  # a fixture
 from tests.laws.serving.ways import PATIENCE, Served
 
 pytestmark = [pytest.mark.slow, needs.signals]

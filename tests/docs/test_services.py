@@ -11,7 +11,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.rpc import Channel, Server, ServerApp
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import check_services
-from tests.docs.test_pages import _BLOCK, NEEDS, PAGES, ROOT
+from tests.docs.pages import _BLOCK, NEEDS, PAGES, ROOT
 
 pytest.importorskip("grpc_tools")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests import needs
-from tests.docs.test_pages import _BLOCK, ROOT, follow
+from tests.docs.pages import _BLOCK, ROOT, follow
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs.shell]
 

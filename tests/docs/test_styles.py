@@ -3,7 +3,7 @@
 import pytest
 
 from tests import needs
-from tests.docs.test_pages import ROOT, follow
+from tests.docs.pages import ROOT, follow
 from tests.laws.styles.styles import STYLES, restyled
 
 PAGES = [

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.cli.main import main
-from tests.docs.test_pages import _BLOCK, _ONE_COROUTINE, PAGES, ROOT
+from tests.docs.pages import _BLOCK, _ONE_COROUTINE, PAGES, ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -12,7 +12,7 @@ import pytest
 from orbit_lite.rpc.link.stream import Stream
 
 if TYPE_CHECKING:
-    from tests.faults.conftest import Attacked
+    from tests.faults.scene import Attacked
 
 Serve = Callable[..., Awaitable["Attacked"]]
 

@@ -11,7 +11,7 @@ import pytest
 from orbit_lite.rpc import ServerCall
 
 if TYPE_CHECKING:
-    from tests.faults.conftest import Attacked, Peer
+    from tests.faults.scene import Attacked, Peer
 
 Serve = Callable[..., Awaitable["Attacked"]]
 

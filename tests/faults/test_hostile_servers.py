@@ -24,7 +24,7 @@ from orbit_lite.rpc import (
 )
 
 if TYPE_CHECKING:
-    from tests.faults.conftest import Peer
+    from tests.faults.scene import Peer
 
 Hostile = Callable[..., Awaitable[Channel]]
 

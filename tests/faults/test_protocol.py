@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.faults.conftest import Attacked, Peer
+    from tests.faults.scene import Attacked, Peer
 
 Serve = Callable[..., Awaitable["Attacked"]]
 Attack = Callable[["Peer"], bytes]

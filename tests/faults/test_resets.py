@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.faults.conftest import Attacked, Peer
+    from tests.faults.scene import Attacked, Peer
 
 RESETS = 20_000
 ENDS = 2_000

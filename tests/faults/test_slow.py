@@ -14,7 +14,7 @@ import pytest
 from orbit_lite.http2 import Http2Config
 
 if TYPE_CHECKING:
-    from tests.faults.conftest import Alone, Attacked, Peer
+    from tests.faults.scene import Alone, Attacked, Peer
 
 Serve = Callable[..., Awaitable["Attacked"]]
 

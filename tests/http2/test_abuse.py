@@ -13,7 +13,7 @@ from orbit_lite.http2.events import DataReceived, HeadersReceived, RequestReceiv
 from orbit_lite.http2.http2_config import Http2Config
 
 if TYPE_CHECKING:
-    from tests.http2.conftest import Wire
+    from tests.http2.wire import Wire
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -37,7 +37,7 @@ from tests import needs
 from tests.http2.runs import one_by_one, open_streams
 
 if TYPE_CHECKING:
-    from tests.http2.conftest import Wire
+    from tests.http2.wire import Wire
 
 pytestmark = pytest.mark.quick
 

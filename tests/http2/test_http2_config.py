@@ -12,7 +12,7 @@ from orbit_lite.http2 import Http2Config
 from orbit_lite.http2.connection import Connection
 
 if TYPE_CHECKING:
-    from tests.http2.conftest import Wire
+    from tests.http2.wire import Wire
 
 LARGEST = (1 << 31) - 1
 

@@ -16,7 +16,7 @@ from orbit_lite.http2.hpack import Fields
 from orbit_lite.http2.reading import FrameReader
 
 if TYPE_CHECKING:
-    from tests.http2.conftest import Wire
+    from tests.http2.wire import Wire
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 DATA, END_STREAM = 0, 1

@@ -13,7 +13,7 @@ from orbit_lite.http2.http2_config import Http2Config
 from tests import needs
 
 if TYPE_CHECKING:
-    from tests.http2.conftest import Wire
+    from tests.http2.wire import Wire
 
 pytestmark = pytest.mark.quick
 

@@ -14,7 +14,7 @@ from orbit_lite.http2.windows import PROBE, BandwidthProbe
 from tests.http2.runs import open_streams
 
 if TYPE_CHECKING:
-    from tests.http2.conftest import Wire
+    from tests.http2.wire import Wire
 
 SETTINGS, PING, WINDOW_UPDATE = 0x4, 0x6, 0x8
 MIB = 1 << 20

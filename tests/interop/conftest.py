@@ -11,11 +11,10 @@ import asyncio
 import base64
 import importlib
 import importlib.util
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -26,6 +25,7 @@ from grpclib.exceptions import GRPCError
 from grpclib.server import Server as GrpclibServer
 
 from orbit_lite.rpc import Channel, RpcError, Server
+from tests.interop.clients import Cancel, Client, Connected, Outcome, Watch
 
 if TYPE_CHECKING:
     from tests.interop.js import peer as js
@@ -48,49 +48,8 @@ def path(method: str) -> str:
     return f"/test.Echo/{method}"
 
 
-@dataclass
-class Outcome:
-    """What came of a call. details: reasons of google.rpc.ErrorInfo."""
-
-    replies: list[str] = field(default_factory=list)
-    status: int = 0
-    message: str = ""
-    details: list[str] = field(default_factory=list)
-    initial: list[tuple[str, str | bytes]] = field(default_factory=list)
-    trailing: list[tuple[str, str | bytes]] = field(default_factory=list)
-
-
-Cancel = Callable[[], Awaitable[None]]
-
-
 def kind_of(method: str) -> Cardinality:
     return KINDS.get(method, Cardinality.UNARY_UNARY)
-
-
-class Client(Protocol):
-    """One implementation's client."""
-
-    async def call(
-        self, method: str, texts: Sequence[str], *, timeout: float | None = None, metadata: Any = None
-    ) -> Outcome:
-        """Send all texts, receive all replies."""
-        ...
-
-    async def chat(self, texts: Sequence[str]) -> Cancel:
-        """Open a Chat, send texts, wait for the reply to the first; gives what cancels the call."""
-        ...
-
-
-@dataclass
-class Watch:
-    """What the service saw of its callers."""
-
-    hanging: asyncio.Event = field(default_factory=asyncio.Event)
-    cancelled: asyncio.Event = field(default_factory=asyncio.Event)
-
-    def see(self, event: str) -> None:
-        """Set the event of that name."""
-        {"hanging": self.hanging, "cancelled": self.cancelled}[event].set()
 
 
 def error_info() -> Any:
@@ -515,17 +474,6 @@ async def client_of(kind: str, port: int) -> AsyncIterator[Client]:
             yield GrpcioSyncClient(sync_channel)
         finally:
             await asyncio.to_thread(sync_channel.close)
-
-
-@dataclass
-class Connected:
-    """A client of one implementation and a server of another, one of them ours."""
-
-    client: Client
-    watch: Watch
-    client_kind: str
-    server_kind: str
-    port: int
 
 
 PAIRS = [

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from tests.interop.conftest import Connected
+    from tests.interop.clients import Connected
 
 pytestmark = pytest.mark.server
 

@@ -4,14 +4,12 @@ nginx ends a connection after some calls, and ignores the streams that came late
 """
 
 import asyncio
-import os
 import re
 import shutil
-import socket
 import ssl
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -23,20 +21,10 @@ from orbit_lite.codec import ServiceStub
 from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, RpcError, Server
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from tests import needs
+from tests.helpers.echo import PATH, Service
+from tests.interop.nginx import NGINX, running_nginx, with_ports
 from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, running
-from tests.rpc.conftest import PATH, Service
 
-NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-CONFIG = """
-daemon off;
-pid nginx.pid;
-events {}
-http {
-    access_log off;
-    client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
-    include site.conf;
-}
-"""
 #: As in the guide, nginx has port 50051, and the server has 50052.
 UPLOADS = """
 upstream service { server 127.0.0.1:50052; keepalive 64; }
@@ -59,30 +47,6 @@ GUIDE = Path(__file__).parents[2] / "docs/grpc/proxy.md"
 CALLERS = 32
 
 pytestmark = [needs.fork, pytest.mark.skipif(NGINX is None, reason="nginx is not installed")]
-
-
-def with_ports(text, of_nginx, of_server):
-    return re.sub("5005[12]", lambda port: str(of_nginx if port[0] == "50051" else of_server), text)
-
-
-@contextmanager
-def running_nginx(folder, site, port):
-    """Run nginx in front of the server at `port`, and yield its own port."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.setblocking(False)
-        own_port = listener.getsockname()[1]
-        (folder / "nginx.conf").write_text(CONFIG, encoding="utf-8")
-        (folder / "site.conf").write_text(with_ports(site, own_port, port), encoding="utf-8")
-        command = [NGINX, "-p", folder, "-c", "nginx.conf", "-e", "stderr"]
-        if os.geteuid() == 0:  # else its workers run as nobody, and cannot buffer a large body in the folder
-            command += ["-g", "user root;"]
-        inherited = {"NGINX": f"{listener.fileno()};"}  # so the port listens before nginx has started
-        process = subprocess.Popen(command, env=inherited, pass_fds=[listener.fileno()])
-    try:
-        yield own_port
-    finally:
-        process.terminate()
-        process.wait()
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 pytestmark = pytest.mark.pypy
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.pypy
 MANY_TASKS = """
 import asyncio
 from contextlib import nullcontext
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 calls = 0
 

@@ -42,35 +42,10 @@ from orbit_lite.raft import (
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.raft.trust import check_founding
 from orbit_lite.storage import MemoryLogStore
+from tests.helpers.machines import Ledger
+from tests.helpers.raft import FAST_CONFIG
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time")]
-
-CONFIG = RaftConfig(
-    election_timeout_min=0.1,
-    election_timeout_max=0.2,
-    heartbeat_interval=0.02,
-    snapshot_entries=40,
-    snapshot_trailing_entries=5,
-)
-
-
-class Ledger:
-    """Remembers each command, and returns its number."""
-
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        if data == b"break":
-            raise ValueError("cannot")
-        self.lines.append(data)
-        return b"%d" % len(self.lines)
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
 
 
 class PlainTransport:
@@ -131,12 +106,12 @@ class Cluster:
         self.ledgers: dict[NodeId, Ledger] = {}
         self.transport: Callable[[dict[NodeId, RaftConsensus]], PlainTransport] = Transport
 
-    async def start(self, count: int = 3, *, config: RaftConfig = CONFIG) -> list[RaftConsensus]:
+    async def start(self, count: int = 3, *, config: RaftConfig = FAST_CONFIG) -> list[RaftConsensus]:
         names = [NodeId(f"n{number}") for number in range(1, count + 1)]
         return [await self.add(name, names, config=config) for name in names]
 
     async def add(
-        self, name: NodeId, names: Sequence[NodeId], *, join: bool = False, config: RaftConfig = CONFIG
+        self, name: NodeId, names: Sequence[NodeId], *, join: bool = False, config: RaftConfig = FAST_CONFIG
     ) -> RaftConsensus:
         store = self.stores.setdefault(name, MemoryLogStore())
         ledger = self.ledgers[name] = Ledger()
@@ -303,7 +278,7 @@ async def test_reads_after_a_transfer_see_everything(cluster: Cluster) -> None:
 async def test_observers_hear_of_leaders_and_terms_in_order(cluster: Cluster) -> None:
     names = [NodeId(f"n{number}") for number in (1, 2, 3)]
     heard: list[tuple[str, object]] = []
-    node = RaftConsensus(names[0], names, CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
+    node = RaftConsensus(names[0], names, FAST_CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
 
     async def elected(leader: NodeId) -> None:
         await asyncio.sleep(0)
@@ -428,10 +403,10 @@ async def test_impossible_arguments_are_refused_at_the_start(cluster: Cluster) -
     store = MemoryLogStore()
     stored = bootstrap_state(Configuration("another", ()))
     store.save(hard_state=HardState(1), entries=stored.entries)
-    node = RaftConsensus(name, [name], CONFIG, store=store, machines={"data": Ledger()})
+    node = RaftConsensus(name, [name], FAST_CONFIG, store=store, machines={"data": Ledger()})
     with pytest.raises(ConfigurationError, match="was not started"):
         node.status()
-    started = RaftConsensus(name, [name], CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
+    started = RaftConsensus(name, [name], FAST_CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
     await started.start(Transport({}))
     with pytest.raises(ConfigurationError, match="starts once"):
         await started.start(Transport({}))
@@ -442,10 +417,10 @@ async def test_a_store_of_another_node_is_refused_and_the_way_out_is_said() -> N
     """For example, a store of `node-1` is restored, and the node is started as `shop:node-1`."""
     store = MemoryLogStore()
     owner, other = NodeId("node-1"), NodeId("node-1", "shop")
-    first = RaftConsensus(owner, [owner], CONFIG, store=store, machines={"data": Ledger()})
+    first = RaftConsensus(owner, [owner], FAST_CONFIG, store=store, machines={"data": Ledger()})
     await first.start(Transport({}))
     await first.stop()
-    second = RaftConsensus(other, [other], CONFIG, store=store, machines={"data": Ledger()})
+    second = RaftConsensus(other, [other], FAST_CONFIG, store=store, machines={"data": Ledger()})
     with pytest.raises(ClusterMismatch, match=r"members are \(default:node-1\): \(shop:node-1\) is none .* --join"):
         await second.start(Transport({}))
 
@@ -472,10 +447,10 @@ async def test_founders_that_name_different_nodes_give_up_instead_of_leading_apa
 async def test_a_store_of_another_cluster_is_refused() -> None:
     name = NodeId("n1")
     store = MemoryLogStore()
-    first = RaftConsensus(name, [name], CONFIG, store=store, machines={"data": Ledger()}, cluster_id="one")
+    first = RaftConsensus(name, [name], FAST_CONFIG, store=store, machines={"data": Ledger()}, cluster_id="one")
     await first.start(Transport({}))
     await first.stop()
-    second = RaftConsensus(name, [name], CONFIG, store=store, machines={"data": Ledger()}, cluster_id="two")
+    second = RaftConsensus(name, [name], FAST_CONFIG, store=store, machines={"data": Ledger()}, cluster_id="two")
     with pytest.raises(ClusterMismatch, match="'one'"):
         await second.start(Transport({}))
 
@@ -557,13 +532,13 @@ async def test_any_number_of_unanswered_entries_leave_room_for_heartbeats(cluste
             return await super().send_append_entries(target, request)
 
     cluster.transport = Holding
-    await cluster.start(config=replace(CONFIG, max_append_entries=1, max_inflight_appends=1000))
+    await cluster.start(config=replace(FAST_CONFIG, max_append_entries=1, max_inflight_appends=1000))
     leader = await cluster.leader()
     await leader.propose("data", b"first")
     term = leader.get_current_term()
     is_open.clear()
     proposals = asyncio.gather(*(leader.propose("data", b"more") for _ in range(200)))
-    await asyncio.sleep(3 * CONFIG.election_timeout_max)
+    await asyncio.sleep(3 * FAST_CONFIG.election_timeout_max)
     is_open.set()
     await proposals
     assert len(held) > 200
@@ -580,6 +555,6 @@ async def test_a_restarted_node_goes_on_in_its_session_and_loses_no_plain_comman
 
 
 async def test_plain_commands_succeed_when_nodes_push_each_other_out_of_the_table(cluster):
-    nodes = await cluster.start(config=replace(CONFIG, max_sessions=1, snapshot_entries=10_000))
+    nodes = await cluster.start(config=replace(FAST_CONFIG, max_sessions=1, snapshot_entries=10_000))
     results = await asyncio.gather(*(node.propose("data", b"x") for node in nodes * 5))
     assert sorted(map(int, results)) == list(range(1, 16))

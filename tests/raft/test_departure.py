@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections import defaultdict
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -15,44 +15,9 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.laws.members.deployment import Journal
+from tests.raft.departing import cluster, seconds_for
 
 pytestmark = pytest.mark.pypy
-
-
-class Network(MemoryNetwork):
-    """Requests to a member in `frozen` get no answer."""
-
-    frozen = ()
-
-    async def carry(self, source, target, ask):
-        if source in self.frozen or target in self.frozen:
-            await asyncio.Event().wait()
-        return await super().carry(source, target, ask)
-
-
-@asynccontextmanager
-async def cluster(names="abc", delay=0.001, config=None):
-    """Yield the network, the leader, and then the followers."""
-    network, ids = Network(delay=delay), [NodeId(name) for name in names]
-    nodes = [RaftConsensus(name, ids, config, store=MemoryLogStore(), machines={"log": Journal()}) for name in ids]
-    try:
-        for node in nodes:
-            await network.start(node)
-        for node in nodes:
-            await node.propose("log", b"first")
-        await asyncio.sleep(2)
-        yield network, *sorted(nodes, key=lambda node: not node.is_leader())
-    finally:
-        for node in nodes:
-            await network.stop(node)
-        await asyncio.sleep(1)
-
-
-async def seconds_for(work):
-    clock = asyncio.get_running_loop().time
-    began = clock()
-    await work
-    return clock() - began
 
 
 def drain(node, grace=20):

@@ -25,7 +25,7 @@ from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.raft.core.messages import ReadState
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Packet, Solo
+    from tests.raft.cores import Cluster, Packet, Solo
 
     MakeSolo = Callable[..., Solo]
     MakeCluster = Callable[..., Cluster]

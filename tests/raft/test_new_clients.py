@@ -11,7 +11,7 @@ from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.raft import NotLeader, ProposalDropped, ProposalLost, RaftConfig, SessionForgotten
 from orbit_lite.raft.sessions import WINDOW
 from orbit_lite.testing.clock import run
-from tests.raft.test_consensus_faults import CONFIG, NAMES, Lab
+from tests.helpers.raft import CONFIG, NAMES, Lab
 
 CONFIGS = {"entries": RaftConfig(max_sessions=3), "snapshot": replace(CONFIG, max_sessions=3)}
 by_entries_or_snapshot = pytest.mark.parametrize("catch_up", CONFIGS)

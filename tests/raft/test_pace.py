@@ -6,7 +6,8 @@ import pytest
 
 from orbit_lite.raft import ProposalLost, RaftConfig
 from orbit_lite.raft.core.pace import Pace
-from tests.raft.test_consensus_faults import NAMES, Ledger, in_virtual_time
+from tests.helpers.machines import Ledger
+from tests.helpers.raft import NAMES, in_virtual_time
 
 
 def test_the_limit_is_as_many_entries_ahead_as_can_be_applied_in_the_time():

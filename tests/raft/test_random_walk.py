@@ -15,7 +15,7 @@ from orbit_lite.raft import ChangeRefused, Member, NotLeader, ProposalDropped, R
 from orbit_lite.raft.core.messages import Ready
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster
+    from tests.raft.cores import Cluster
 
 STEPS = 400
 

@@ -3,57 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 import pytest
 
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, LiteKind, LogEntry, NodeId
-from orbit_lite.raft import Configuration, HardState, Member, NotLeader, RaftConfig, RaftConsensus
-from orbit_lite.raft.core.configurations import bootstrap_state, encode_configuration
-from orbit_lite.raft.machines import Machines
+from orbit_lite.raft import Configuration, Member, NotLeader, RaftConsensus
+from orbit_lite.raft.core.configurations import encode_configuration
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork
 from tests.laws.members.cluster import known_stores
-from tests.storage.contract import put_snapshot, snapshot_of
-
-ME, LEADER, LATER = NodeId("me"), NodeId("leader"), NodeId("later")
-FOUNDERS = Configuration("default", (Member(ME), Member(LEADER)))
-CONFIG = RaftConfig(snapshot_entries=1_000_000)
-
-
-class Ledger:
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return data
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
-
-
-def data(first: int, count: int) -> list[LogEntry]:
-    return [
-        LogEntry(1, index, LiteCommand(LiteKind.DATA, "", 0, b"%d" % index)) for index in range(first, first + count)
-    ]
-
-
-def store_of(entries: Sequence[LogEntry], *, with_snapshot: bool) -> MemoryLogStore:
-    """Return a founder's store with these entries committed after entry 1, which a snapshot covers."""
-    store = MemoryLogStore()
-    begin = bootstrap_state(FOUNDERS)
-    store.save(hard_state=HardState(1, None, entries[-1].index), entries=[*begin.entries, *entries])
-    if with_snapshot:
-        machines = Machines({"data": Ledger()}, max_sessions=CONFIG.max_sessions)
-        machines.apply(begin.entries[0])
-        meta, content = snapshot_of(machines, FOUNDERS)
-        put_snapshot(store, meta, [content], first_index=2)
-    return store
+from tests.raft.stores import CONFIG, FOUNDERS, LATER, LEADER, ME, Ledger, data, store_of
 
 
 async def begun(store: MemoryLogStore, ledger: Ledger) -> RaftConsensus:

@@ -10,7 +10,7 @@ import random
 import re
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 
@@ -32,41 +32,10 @@ from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
+from tests.helpers.machines import Book, File
 
 A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
 CONFIG = RaftConfig(snapshot_trailing_entries=0)
-
-
-@dataclass
-class File:
-    """What a machine finds again after a crash."""
-
-    index: int = 0
-    lines: tuple[bytes, ...] = ()
-
-
-class Book:
-    """A large machine. Nothing but `sync` and `restore_pieces` writes its file."""
-
-    def __init__(self, file: File) -> None:
-        self.file = file
-        self.applied_index = file.index
-        self.lines = list(file.lines)
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        self.applied_index = index
-        return b"%d" % len(self.lines)
-
-    def sync(self) -> None:
-        self.file.index, self.file.lines = self.applied_index, tuple(self.lines)
-
-    def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        return self.applied_index, iter(tuple(self.lines))
-
-    def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
-        self.lines, self.applied_index = list(pieces), index
-        self.sync()
 
 
 class Shop:

@@ -3,7 +3,7 @@
 import asyncio
 
 from orbit_lite.raft import NotLeader
-from tests.raft.test_consensus_faults import in_virtual_time
+from tests.helpers.raft import in_virtual_time
 
 MANY = 600
 

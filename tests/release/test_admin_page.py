@@ -11,7 +11,7 @@ from orbit_lite.cli.demo.bank import Account
 from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.cli.main import main
 from releases import RELEASES, VERSIONS, environment
-from tests.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM, Browser
 from tests.node.admin.page.visitor import Visitor
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]

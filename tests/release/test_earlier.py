@@ -10,7 +10,6 @@ import subprocess
 import sys
 import uuid
 from contextlib import closing
-from dataclasses import replace
 from decimal import Decimal
 
 import pytest
@@ -27,11 +26,12 @@ from orbit_lite.node.admin.data.offline import in_data_dir
 from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot
 from record_version import SCHEMA
-from releases import EARLIER, RELEASES, bank, environment, kinds, ledger
-from releases.bank import DAY, Account, Book
+from releases import EARLIER, RELEASES, environment, ledger
+from releases.bank import Account
 from releases.diary import Diary
 from releases.kinds import Collector
 from releases.writing import CLIENTS, SESSIONS, Database
+from tests.release.bank_checks import check_accounts
 
 #: The releases with durable actors, certificates, PostgreSQL and etcd.
 LATER = RELEASES[1:]
@@ -74,27 +74,6 @@ async def test_a_state_machine_goes_on_from_the_backup_of_a_release(commit, file
 
 
 # ---------------------------------------------------------------- durable actors
-
-
-def exactly(example):
-    """Return a text that tells 1 from 1.0. The sets are sorted, since on PyPy their order is that of insertion."""
-    return repr(replace(example, sets=[(type(items), sorted(items)) for items in example.sets]))
-
-
-async def check_accounts(caller):
-    """Check states, the result of a transaction's id, and scheduled calls: one became due while no node ran."""
-
-    def account(name):
-        return caller.actor(Account, name)
-
-    entries = [bank.Entry(DAY, Decimal("100.50")), bank.Entry(DAY, Decimal("-40.25"))]
-    assert await caller.transact(bank.transfer, caller, "alice", "bob", Decimal("40.25"), id="rent") == "40.25"
-    assert await account("alice").show() == Book(Decimal("60.25"), entries)
-    while await account("alice").promises():  # noqa: ASYNC110  # no event tells it
-        await asyncio.sleep(0.02)
-    assert await account("carol").book(Decimal(1)) == 8
-    assert await account("bob").promises() == 1
-    assert exactly(await caller.actor(Collector, "all").show()) == exactly(kinds.example())
 
 
 def bank_node(folder, **settings):

@@ -10,9 +10,10 @@ from orbit_lite import OrbitClient, OrbitNode
 from releases import RELEASES, environment, runs
 from releases.bank import Account
 from releases.chores import Household, jobs, mend, phone, sweep, wash
+from releases.writing import command
 from tests import needs
+from tests.release.dumps import load_dump
 from tests.release.gating import last_in_gate
-from tests.release.test_shop import command, load_dump
 
 COMMITS = RELEASES[5:]
 

@@ -1,27 +1,16 @@
 """This version goes on with the collections, indexes, events and runs of each release, wherever it saved them."""
 
-import asyncio
 import sqlite3
-import subprocess
 import sys
-import uuid
 from contextlib import closing, nullcontext
 from decimal import Decimal
 
 import pytest
 
-from orbit_lite import (
-    IdempotencyKeyReused,
-    OrbitClient,
-    OrbitNode,
-    UniqueViolation,
-    WorkflowCancelled,
-)
+from orbit_lite import IdempotencyKeyReused, OrbitClient, OrbitNode, UniqueViolation, WorkflowCancelled
 from orbit_lite.converters.commands import load_command
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.storage.tail import read_tail
-from orbit_lite.testing.postgres import find_postgres
-from record_version import SCHEMA
 from releases import RELEASES, VERSIONS, runs
 from releases.bank import DAY, Account, Entry
 from releases.depot import ONLY_IN_030, Calendar, Depot
@@ -31,8 +20,9 @@ from releases.runs import STATUSES, Declined, Flow, run_of
 from releases.shop import Order, Sale, Till, entry, events
 from releases.writing import command
 from tests.release import depot_checks
+from tests.release.bank_checks import check_accounts
+from tests.release.dumps import load_dump
 from tests.release.gating import last_in_gate
-from tests.release.test_earlier import check_accounts
 
 #: ":old" marks what the release did and saved, and ":new" what is left to do.
 RESULTS = {
@@ -215,15 +205,6 @@ async def test_an_export_goes_on_in_a_new_cluster(commit, files):
             node.register(Calendar)  # before the import, its schedules would have saved rows of their own
         await check_rows(node)
         await check_runs(node, commit)
-
-
-async def load_dump(files, postgres):
-    """Load the recorded dump into a new schema, and return the schema's URL."""
-    schema = f"test_{uuid.uuid4().hex}"
-    dump = (files / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema)
-    psql = [f"{find_postgres()}/psql", "-Xq", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-", postgres.url]
-    await asyncio.to_thread(subprocess.run, psql, input=dump.encode(), check=True)  # it is too long for an argument
-    return f"{postgres.url}?schema={schema}"
 
 
 @pytest.mark.slow

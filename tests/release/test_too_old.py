@@ -8,11 +8,11 @@ import pytest
 from orbit_lite import OrbitClient
 from releases import RELEASES, VERSIONS
 from releases.bank import Archive
-from tests.release import test_upgrade
-from tests.release.test_upgrade import HELD, NEW, PATIENCE, serve, start_ledger
+from tests.release.cluster import HELD, NEW, PATIENCE, cluster, places, serve, start_ledger
+
+__all__ = ["cluster", "places"]  # fixtures
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(1200)]
-cluster, places = test_upgrade.cluster, test_upgrade.places
 
 ADVICE = "stop all nodes, upgrade them all"
 

@@ -33,7 +33,7 @@ from orbit_proto.orbit.shared import (
     NodeIdProto,
 )
 from tests import needs
-from tests.idle_time import idle_time
+from tests.helpers.idle_time import idle_time
 
 ROOT = Path(__file__).parents[2]
 LIMIT = 200_000

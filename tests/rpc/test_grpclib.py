@@ -6,7 +6,6 @@ import json
 import pickle
 import socket
 import ssl
-from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,7 +26,8 @@ from grpclib.exceptions import StreamTerminatedError
 from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
-from tests.rpc.conftest import PATH, Service
+from tests.helpers.echo import PATH, Service, echo_once
+from tests.rpc.both_libraries import connected
 
 CLIENT_EVENTS = "SendRequest SendMessage RecvInitialMetadata RecvMessage RecvTrailingMetadata"
 SERVER_EVENTS = "RecvRequest RecvMessage SendInitialMetadata SendMessage SendTrailingMetadata"
@@ -49,16 +49,6 @@ class JsonDetails(StatusDetailsCodecBase):
 
     def decode(self, status, message, data):
         return json.loads(data)
-
-
-@asynccontextmanager
-async def connected(service, client=rpc, server=rpc, **options):
-    sock = socket.create_server(("127.0.0.1", 0))
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    async with server.Server([service], **options) as serving:
-        await serving.start(sock=sock, backlog=10)
-        async with client.Channel(*sock.getsockname(), **options) as channel:
-            yield channel, serving
 
 
 def listen_to_all(target, names, log):
@@ -318,10 +308,6 @@ async def test_a_status_survives_details_that_its_codec_makes_too_large(caplog):
         with pytest.raises(rpc.NotFound, match="gone"):
             await channel.unary_unary(PATH, [], list)
     assert "sent without some of its details" in caplog.text
-
-
-async def echo_once(stream):
-    await stream.send_message(await stream.recv_message())
 
 
 @pytest.mark.parametrize("name", CLIENT_EVENTS.split())

@@ -21,8 +21,8 @@ from orbit_lite import rpc
 from orbit_lite.actors.raised import read_exception, write_exception
 from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthStub
-from tests.rpc.conftest import PATH, Service
-from tests.rpc.test_grpclib import connected, echo_once
+from tests.helpers.echo import PATH, Service, echo_once
+from tests.rpc.both_libraries import connected
 
 PEM = Path(__file__).with_name("localhost.pem")
 CLIENTS = pytest.mark.parametrize("client", [grpclib.client, rpc], ids=["grpclib", "ours"])

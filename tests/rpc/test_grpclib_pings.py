@@ -16,8 +16,7 @@ from grpclib.exceptions import StreamTerminatedError
 
 from orbit_lite import rpc
 from orbit_lite.testing.clock import run
-from tests.rpc.conftest import PATH, Service
-from tests.rpc.test_grpclib import echo_once
+from tests.helpers.echo import PATH, Service, echo_once
 from tests.rpc.virtual import Pipe, route_to
 
 DURATION = 1490.0

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite.http2 import Http2Config
 from orbit_lite.testing.clock import virtual_time
-from tests.rpc.test_slow_streams import KIB, MIB, connected, get, request, serving
+from tests.rpc.rows import KIB, MIB, connected, get, request, serving
 
 ROUND_TRIP = 0.2
 

@@ -13,7 +13,7 @@ from orbit_lite.rpc import BalancedChannel, BlockingChannel, Cardinality, Channe
 from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredentials
 from orbit_lite.security.signing.tools import with_password
 from tests import needs
-from tests.rpc.conftest import PATH, Service
+from tests.helpers.echo import PATH, Service
 
 pytestmark = pytest.mark.pypy
 

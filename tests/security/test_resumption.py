@@ -9,7 +9,7 @@ from betterproto.lib.google.protobuf import StringValue
 from orbit_lite.rpc import Cardinality, Channel, Server, current_call
 from orbit_lite.rpc.tls import FixedCredentials
 from orbit_lite.security import ClusterCredentials, CredentialFiles
-from tests.rpc.conftest import PATH, Service
+from tests.helpers.echo import PATH, Service
 
 pytestmark = pytest.mark.pypy
 

@@ -11,15 +11,10 @@ from typing import Any
 import pytest
 
 from orbit_lite.rpc import Channel, Method, ResourceExhausted, Unimplemented
-from orbit_lite.services import (
-    GrpcHealthService,
-    HealthClient,
-    HealthState,
-    OrbitHealthService,
-    ServingStatus,
-)
+from orbit_lite.services import GrpcHealthService, HealthClient, HealthState, OrbitHealthService, ServingStatus
 from orbit_proto.grpc.health import v1
 from orbit_proto.orbit import shared
+from tests.helpers.waiting import until
 
 SERVING, NOT_SERVING, UNKNOWN = ServingStatus.SERVING, ServingStatus.NOT_SERVING, ServingStatus.UNKNOWN
 SERVICE_UNKNOWN = ServingStatus.SERVICE_UNKNOWN
@@ -58,7 +53,7 @@ async def test_the_client_finds_out_the_protocol_once(connect: Any) -> None:
     assert channel.names == ["/grpc.health.v1.Health/Check", orbit, orbit]
 
 
-async def test_a_service_that_the_server_does_not_know_yet_can_be_watched(connect: Any, until: Any) -> None:
+async def test_a_service_that_the_server_does_not_know_yet_can_be_watched(connect: Any) -> None:
     service = GrpcHealthService()
     client = HealthClient(await connect(service))
     async with aclosing(client.watch("later")) as statuses:
@@ -76,7 +71,7 @@ async def test_a_server_with_neither_protocol_is_unimplemented(connect: Any) -> 
             await client.check()
 
 
-async def test_watch_tells_every_change_in_either_protocol(connect: Any, service: Any, until: Any) -> None:
+async def test_watch_tells_every_change_in_either_protocol(connect: Any, service: Any) -> None:
     client = HealthClient(await connect(service))
     async with aclosing(client.watch("a")) as statuses:
         assert await anext(statuses) is SERVING
@@ -104,7 +99,7 @@ class OneMessage(shared.HealthServiceBase):
         yield shared.HealthCheckResponse(self.status)
 
 
-async def test_a_watch_that_ends_is_not_opened_again_but_polled(connect: Any, until: Any) -> None:
+async def test_a_watch_that_ends_is_not_opened_again_but_polled(connect: Any) -> None:
     service = OneMessage()
     client = HealthClient(await connect(service))
     async with aclosing(client.watch(poll_interval=0.001)) as statuses:
@@ -141,7 +136,7 @@ async def watching(channel: Any) -> AsyncIterator[int]:
         yield (await call.recv_message()).status
 
 
-async def test_watches_are_bounded_per_connection_and_one_that_goes_makes_room(serve: Any, until: Any) -> None:
+async def test_watches_are_bounded_per_connection_and_one_that_goes_makes_room(serve: Any) -> None:
     state = HealthState(max_watches_per_connection=1)
     server = await serve(GrpcHealthService(state))
     async with Channel("127.0.0.1", server.port) as first, Channel("127.0.0.1", server.port) as second:

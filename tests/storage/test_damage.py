@@ -10,19 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.model import NodeId
 from orbit_lite.raft import HardState, SnapshotChunk, StoreCorrupt, Stored, StoreFailed
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage.database import Database, lock_folder
 from tests.storage.contract import meta_of, put_snapshot
+from tests.storage.entries import entry
 
 pytestmark = pytest.mark.same_everywhere
 
 FILES = ("raft.db", "raft.db-wal", "mark")
-
-
-def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:
-    return LogEntry(term, index, LiteCommand(LiteKind.DATA, "", 0, text))
 
 
 SNAPSHOT = bytes(range(256)) * 40

@@ -11,7 +11,7 @@ from orbit_lite.raft import HardState, StoreCorrupt, StoreFailed
 from orbit_lite.storage import SqliteLogStore, describe, mark
 from orbit_lite.storage import tail as _tail
 from tests.storage.contract import meta_of, put_snapshot
-from tests.storage.test_damage import entry
+from tests.storage.entries import entry
 
 BLOCK, BLOCKS = 4096, 8
 

@@ -29,7 +29,7 @@ from orbit_lite.model import (
 )
 
 if TYPE_CHECKING:
-    from tests.transactions.conftest import World
+    from tests.transactions.world import World
 
 Story = Callable[["World"], Awaitable[None]]
 

@@ -23,7 +23,7 @@ from orbit_lite.transactions.participant import BranchState, Duty, Order
 from orbit_lite.transactions.participants import Participants
 
 if TYPE_CHECKING:
-    from tests.transactions.conftest import Fault, World
+    from tests.transactions.world import Fault, World
 
     Faults = Callable[..., Iterator[tuple[int, Fault]]]
 

@@ -12,7 +12,7 @@ from orbit_lite.model import AddressableReference, TransactionOperation
 from orbit_lite.model.records import Change, ChangeSet, Life
 
 if TYPE_CHECKING:
-    from tests.transactions.conftest import World
+    from tests.transactions.world import World
 
 OPERATIONS = [TransactionOperation("1", AddressableReference.of(name, "x"), "add", 5) for name in "ABC"]
 

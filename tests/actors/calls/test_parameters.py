@@ -18,7 +18,7 @@ from orbit_lite.actors.values.arguments import parse_arguments, render_arguments
 from orbit_lite.actors.values.methods import TAKES_KEYWORDS, Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.testing import MemoryNode, virtual_time
-from tests.actors.test_changed_classes import findings_of
+from tests.helpers.findings import findings_of
 
 
 def method_with(parameters):

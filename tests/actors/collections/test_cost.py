@@ -1,34 +1,12 @@
 """Ten times the job is about ten times the work, counted in lines of Python, and limits are checked before the work."""
 
-import gc
 import itertools
-import sys
-from contextlib import contextmanager
 
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
 from orbit_lite.actors.turns.tracking import Tracked
-
-
-@contextmanager
-def counted_lines(counts):
-    """Append how many lines the block runs in this thread."""
-    counter, earlier = itertools.count(), sys.gettrace()
-
-    def trace(*_):
-        next(counter)
-        return trace
-
-    gc.disable()  # else the finalizers of earlier tests' garbage count, too
-    sys.settrace(trace)
-    try:
-        yield
-    finally:
-        sys.settrace(earlier)
-        gc.enable()
-    counts.append(next(counter))
-
+from tests.helpers.tracing import counted_lines
 
 #: Each runs for i in range(n) in one call, with n saved items in the dict d and in the list q.
 JOBS = [

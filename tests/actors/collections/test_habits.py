@@ -13,7 +13,7 @@ import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
 from orbit_lite.testing import virtual_time
-from tests.actors.collections.conftest import Chat
+from tests.actors.collections.scripted import Chat
 
 #: For each member of the builtin, lines that use it. x is the collection, y another one, and r gets the result.
 DICT = {

@@ -13,8 +13,8 @@ from orbit_lite import DurableDict, InvocationFailed, OrbitNode, actor, read_onl
 from orbit_lite.actors.turns import tracking
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing import virtual_time
-from tests.actors.collections.conftest import Host
-from tests.tracing import on_each_call
+from tests.actors.collections.scripted import Host
+from tests.helpers.tracing import on_each_call
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 

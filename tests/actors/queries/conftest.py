@@ -1,3 +1,3 @@
-from tests.actors.collections.conftest import chat
+from tests.actors.collections.scripted import chat
 
 __all__ = ["chat"]

@@ -9,8 +9,8 @@ import pytest
 from orbit_lite import InvalidQuery, OrbitNode
 from orbit_lite.actors.queries import paging, search
 from orbit_lite.testing import virtual_time
-from tests.actors.collections.test_cost import counted_lines
-from tests.actors.queries.test_query import Order, Sale
+from tests.actors.queries.orders import Order, Sale
+from tests.helpers.tracing import counted_lines
 
 pytestmark = pytest.mark.real_loop
 

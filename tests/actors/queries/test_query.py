@@ -5,7 +5,6 @@ import operator
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from enum import Enum
 from typing import Annotated, Generic, NamedTuple, NewType, TypeVar
 
 import pytest
@@ -23,55 +22,14 @@ from orbit_lite import (
     OrbitNode,
     Unique,
     actor,
-    blocking,
 )
 from orbit_lite.actors.queries import search as _search
 from orbit_lite.model import AddressableReference, Int32Key
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.actors.queries.orders import Order, Sale, Stage
 
 pytestmark = pytest.mark.real_loop
-
-
-class Stage(Enum):
-    OPEN = "open"
-    DONE = "done"
-
-
-@dataclass
-class Sale:
-    owner: Annotated[str, Indexed] = ""
-    total: Annotated[int, Indexed] | None = None
-    stage: Annotated[Stage, Indexed] = Stage.OPEN
-    note: str = ""
-
-
-@actor("Order")
-class Order:
-    state: Sale
-
-    async def put(self, sale: Sale) -> None:
-        self.state = sale
-
-    async def add(self, amount: int) -> None:
-        self.state.total += amount
-
-    async def drop(self) -> None:
-        del self.state
-
-    async def rename_later(self, owner: str) -> None:
-        async def rename():
-            await asyncio.sleep(1)
-            self.state.owner = owner
-
-        self.task = asyncio.create_task(rename())
-
-    async def siblings(self) -> list[str]:
-        return [key async for key, _ in self.context.find(Order, owner=self.state.owner)]
-
-    @blocking
-    def count_in_a_thread(self) -> int:
-        return asyncio.run(self.context.find(Order).count())
 
 
 def box(state, name="Box", **options):

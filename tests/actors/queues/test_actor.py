@@ -11,7 +11,7 @@ from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.testing import MemoryNode
-from tests.actors.queues.test_queues import Seen, finish, jobs, launch
+from tests.actors.queues.watched_jobs import Seen, finish, jobs, launch
 
 
 async def test_a_queue_forgets_what_a_turn_has_done_that_was_rolled_back(monkeypatch):

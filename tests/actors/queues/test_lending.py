@@ -8,7 +8,7 @@ from orbit_lite import Queue, actor, workflow
 from orbit_lite.actors.queues.scheduler import Scheduler
 from orbit_lite.errors import InvocationFailed, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode
-from tests.actors.queues.test_queues import Seen, finish, jobs, launch, left_in
+from tests.actors.queues.watched_jobs import Seen, finish, jobs, launch, left_in
 
 pytestmark = pytest.mark.quick
 

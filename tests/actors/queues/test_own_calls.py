@@ -10,8 +10,8 @@ from orbit_lite import InvocationFailed, Queue, actor, workflow
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.testing import MemoryCluster, MemoryNode
-from tests.actors.queues.test_queues import Seen, finish, left_in
-from tests.actors.test_changed_classes import findings_of
+from tests.actors.queues.watched_jobs import Seen, finish, left_in
+from tests.helpers.findings import findings_of
 
 SINGLE = Queue("q", concurrency=1)
 

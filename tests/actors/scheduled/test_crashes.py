@@ -8,7 +8,7 @@ from orbit_lite.errors import ConnectionLost, InvocationFailed
 from orbit_lite.model import Attempt, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.retries import GIVEN_UP, SCHEDULED_ATTEMPTS
-from tests.actors.scheduled.test_deliveries import ALICE, later, world  # noqa: F401
+from tests.actors.scheduled.world import ALICE, later, world  # noqa: F401
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 

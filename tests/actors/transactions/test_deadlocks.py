@@ -14,7 +14,7 @@ from orbit_lite.errors import ConfigurationError, DeadlockError, Executed
 from orbit_lite.model import AddressableReference
 
 if TYPE_CHECKING:
-    from tests.actors.transactions.conftest import Cluster as World
+    from tests.actors.transactions.cluster import Cluster as World
 
     Cluster = Callable[..., World]
 

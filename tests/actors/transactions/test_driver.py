@@ -22,7 +22,7 @@ from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, Lea
 from orbit_lite.model import AddressableReference, InvocationRequest, Json
 
 if TYPE_CHECKING:
-    from tests.actors.transactions.conftest import Cluster as World
+    from tests.actors.transactions.cluster import Cluster as World
 
     Cluster = Callable[..., World]
 

@@ -25,7 +25,7 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, J
 from orbit_lite.model.records import Life
 
 if TYPE_CHECKING:
-    from tests.actors.conftest import MemoryRecords
+    from tests.actors.memory_records import MemoryRecords
 
 pytestmark = pytest.mark.quick
 

@@ -8,34 +8,9 @@ from orbit_lite import InvocationFailed, WorkflowCancelled, actor, workflow
 from orbit_lite.actors.model.limits import LARGEST_RUN_VALUE
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import virtual_time
+from tests.actors.workflows.flows import child_of, family
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
-
-
-def child_of(me, script, *args, key="2", **options):
-    return me.context.step(script, me.context.actor(type(me), key, **options).flow, script, *args)
-
-
-def family(node, effects):
-    """Return a workflow with children and grandchildren, which begin a step each millisecond."""
-
-    async def effect(what):
-        effects.append(what)
-        await asyncio.sleep(0.001)
-
-    async def tree(me, depth):
-        await me.context.step("first", asyncio.sleep, 0)
-        if depth:
-            await asyncio.gather(*(child_of(me, "branch", depth - 1, key=key) for key in "12"))
-        try:
-            await me.context.wait("go")
-            while True:
-                await me.context.step("work", effect, "work")
-        finally:
-            await me.context.step("clean", effect, "clean")
-
-    node.scripts["branch"] = tree
-    return tree
 
 
 @pytest.mark.parametrize("parent", ["fits", "misfits", "paused"])

@@ -11,10 +11,9 @@ from hypothesis import strategies as st
 from orbit_lite import InvocationFailed
 from orbit_lite.testing import virtual_time
 from orbit_lite.testing.clock import run
-from tests.actors.workflows.conftest import Node
-from tests.actors.workflows.test_children import child_of
-from tests.actors.workflows.test_oracle import replaying
-from tests.actors.workflows.test_stopping import cancel, hold
+from tests.actors.workflows.flows import cancel, child_of, fail, hold
+from tests.actors.workflows.replays import replaying
+from tests.actors.workflows.scripted import Node
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
@@ -115,11 +114,6 @@ async def on_asyncio(layers):
     task.cancel()
     await asyncio.sleep(500)
     return sorted(effects)
-
-
-async def fail(seconds=1):
-    await asyncio.sleep(seconds)
-    raise KeyError
 
 
 async def on_engine(node, layers, cause, seconds, in_transaction):

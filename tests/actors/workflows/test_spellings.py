@@ -10,10 +10,9 @@ import pytest
 
 from orbit_lite.actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.clock import run
-from tests.actors.workflows.conftest import Account, Cluster, Node
-from tests.actors.workflows.test_late_cancels import fail
-from tests.actors.workflows.test_oracle import replaying
-from tests.actors.workflows.test_stopping import cancel
+from tests.actors.workflows.flows import cancel, fail
+from tests.actors.workflows.replays import replaying
+from tests.actors.workflows.scripted import Account, Cluster, Node
 
 pytestmark = pytest.mark.real_loop
 

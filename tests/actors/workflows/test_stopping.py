@@ -10,18 +10,10 @@ from orbit_lite.actors.workflows.control.stopping import Spreading
 from orbit_lite.model import LaterCall
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import virtual_time
-from tests.actors.workflows.conftest import Job
-from tests.actors.workflows.test_children import child_of, family
+from tests.actors.workflows.flows import cancel, child_of, family, hold
+from tests.actors.workflows.scripted import Job
 
 pytestmark = pytest.mark.real_loop
-
-
-async def cancel(me):
-    await me.context.get_run(me.context.actor(type(me), "1").flow, "run").cancel()
-
-
-async def hold(_):
-    await asyncio.sleep(25)
 
 
 def step_that_cancels(me, place):

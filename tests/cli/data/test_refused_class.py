@@ -10,8 +10,8 @@ from orbit_lite.model import KeyKind
 from orbit_lite.node.admin.doctor.checks import Verdict, examine
 from orbit_lite.node.admin.doctor.visits import visit_all
 from orbit_lite.testing import MemoryNode
-from tests.actors.test_changed_classes import findings_of
-from tests.actors.test_layouts import After, Before, add
+from tests.helpers.findings import findings_of
+from tests.helpers.renamed_field import After, Before, add
 
 
 @pytest.fixture

@@ -14,8 +14,9 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.node.admin.data import merging
 from orbit_lite.node.admin.data.new_names import NewNames
 from orbit_lite.node.admin.data.renaming import Rename
-from tests.cli.data.test_workflows import asker, until
-from tests.node.jobs.test_retiring import DAY, digest, left_of, legacy, send, shop
+from tests.cli.data.asking import asker
+from tests.helpers.retired_jobs import DAY, digest, left_of, legacy, send, shop
+from tests.helpers.waiting import until_status
 
 ON_BOTH_STORES = pytest.mark.parametrize(
     "deploy", ["raft", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True
@@ -39,7 +40,7 @@ async def rename(orbit, node):
 @ON_BOTH_STORES
 async def test_doctor_names_the_missing_types_and_terminate_frees_the_queue(orbit, deploy):
     async with deploy(shop, legacy) as node:
-        await until(await digest.launch(DAY), "running")
+        await until_status(await digest.launch(DAY), "running")
     async with deploy(shop) as node:
         ask = asker(orbit, node)
         blocked = await send.launch()
@@ -76,7 +77,7 @@ async def test_runs_expire_after_the_only_member_with_their_job_has_left(orbit, 
 
     async with member("a", shop) as first, member("b", shop, first) as second:
         async with member("c", legacy, first):
-            await until(await digest.using(id="long").launch(DAY), "running")
+            await until_status(await digest.using(id="long").launch(DAY), "running")
             await digest.launch(1)
             assert "no node hosts" not in (await asker(orbit, second)("doctor", "--json")).out
         blocked = await send.launch()
@@ -120,7 +121,7 @@ async def order_until_last_child(node, code, last):
     while True:
         children = (await node._visibility._runs.list("post.send", None, [], 0, "")).runs
         if len(children) == 3 and [child.status for child in children].count("completed") == 2:
-            return await until(run, "waiting" if last == "far" else "failed")
+            return await until_status(run, "waiting" if last == "far" else "failed")
         await asyncio.sleep(0.02)
 
 
@@ -136,7 +137,7 @@ async def test_a_workflow_goes_on_with_the_same_runs_of_a_renamed_job(orbit, dep
         run = node.get_run(node.actor(new.order, "a").fulfil, "order")
         if last == "far":
             await run.resume()  # it wakes between the deploy and the rename
-            await until(run, "paused")
+            await until_status(run, "paused")
         assert (await rename(orbit, node)).err == ""
         if last == "unknown":
             await run.retry()

@@ -9,7 +9,7 @@ from orbit_lite.actors.scheduled.deliveries import Deliveries
 from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.actors.workflows.control.scheduler import Scheduler
 from tests.actors.store.postgres.faults import Link
-from tests.cli.data.test_workflows import asker
+from tests.cli.data.asking import asker
 
 jobs = Jobs("shop")
 

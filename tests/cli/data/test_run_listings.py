@@ -14,7 +14,8 @@ from orbit_lite.actors.workflows.activation import halting
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.rows import ActorPage
 from orbit_lite.node.admin.page.runs import RunPages
-from tests.cli.data.test_workflows import asker, until
+from tests.cli.data.asking import asker
+from tests.helpers.waiting import until_status
 
 RUNS_PER_CHECK = 5
 ON_BOTH_STORES = pytest.mark.parametrize(
@@ -66,10 +67,10 @@ class Shop:
         STEP_NAME[0] = "pack"
         run = await self.node.launch(order.fulfil, status, id=run_id)
         if status == "paused":
-            await until(run, "waiting")
+            await until_status(run, "waiting")
             STEP_NAME[0] = "wrap"
             await order.pay()
-        await until(run, status)
+        await until_status(run, status)
 
     async def complete(self, count: int, actors: int) -> None:
         numbers = range(self.completed, self.completed + count)

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, Queue, actor, workflow
-from tests.cli.data.test_workflows import asker, until
+from tests.cli.data.asking import asker
+from tests.helpers.waiting import until_status
 
 trace = pytest.importorskip("opentelemetry.trace")
 
@@ -91,7 +92,7 @@ async def test_a_requests_trace_has_its_run_and_the_queued_child_over_a_restart(
     async with OrbitNode(**settings) as node, OrbitClient(node.url, trace_ratio=0.0) as client:
         with request() as first:
             run = await client.launch(client.actor(Order, "7").fulfil, id="r")
-        await until(run, "waiting")
+        await until_status(run, "waiting")
         await node.actor(Order, "7").send()  # no request has traced it
     async with OrbitNode(**settings) as node:
         order = node.actor(Order, "7")
@@ -117,7 +118,7 @@ async def test_a_repeated_request_links_to_the_run_and_the_log_names_its_trace(s
         for _ in range(2):
             with request():
                 run = await node.launch(node.actor(Order, "7").fail, id="r")
-            await until(run, "failed")
+            await until_status(run, "failed")
     first, second = [span for span in spans.get_finished_spans() if span.name == "start Order.fail"]
     assert [link.context.span_id for link in second.links] == [first.context.span_id]
     [attempt] = [record for record in caplog.records if "attempt 1" in record.getMessage()]

@@ -18,7 +18,7 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.model.rows import ScanRows
 from orbit_lite.node.admin.data import runs
 from orbit_lite.testing import virtual_time
-from tests.cli.data.test_workflows import asker
+from tests.cli.data.asking import asker
 
 LINE = "return 1 // (len(card) - 16)"
 CARD = "4111" * 4

@@ -20,6 +20,8 @@ from orbit_lite.rpc import PermissionDenied
 from orbit_lite.security.permissions import METHODS
 from orbit_lite.telemetry import tracing
 from orbit_proto.orbit import lite
+from tests.cli.data.asking import asker
+from tests.helpers.waiting import until_status
 
 pytestmark = pytest.mark.quick
 
@@ -59,15 +61,6 @@ class Letter(Parcel):
     pass
 
 
-async def until(run: Any, status: str) -> None:
-    while await run.status() != status:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
-
-
-def asker(orbit: Any, node: OrbitNode) -> Any:
-    return lambda *words: asyncio.to_thread(orbit, *words, "-e", node.url, "--timeout", 50)
-
-
 def metric(node: OrbitNode, name: str) -> dict[str, float]:
     found = [sample for sample in node.samples() if sample.name == f"orbit_workflow_{name}"]
     return {" ".join(one.labels.values()): getattr(one.value, "count", one.value) for one in found}
@@ -93,7 +86,7 @@ async def test_an_operator_finds_paused_runs_after_a_restart_and_resumes_or_canc
         runs = [await node.launch(parcel.send, 500, id=id) for id in ("a", "b")]
         await node.actor(Letter, 7).send(1)
         for run in runs:
-            await until(run, "waiting")
+            await until_status(run, "waiting")
     monkeypatch.setenv(FIRST_STEP, "measure")
     async with make_node() as node:
         parcel = node.actor(Parcel, "p")
@@ -139,7 +132,7 @@ async def test_listings_say_where_they_stop_and_go_on_from_there(
         ask = asker(orbit, node)
         for (key, id), weight in grams.items():
             run = await node.launch(node.actor(Parcel, key).send, weight, 5 if key == "g" else 1, id=id)
-            await until(run, "waiting" if weight > 1 else "completed")
+            await until_status(run, "waiting" if weight > 1 else "completed")
 
         async def listed(*options: object) -> list[tuple[str, str]]:
             found, after = [], []
@@ -175,7 +168,7 @@ async def test_a_failed_run_shows_as_text_and_in_metrics_and_one_trace(
     provider.add_span_processor(sdk.export.SimpleSpanProcessor(exporter))
     monkeypatch.setattr(tracing.start(), "tracer", provider.get_tracer("test"))
     async with OrbitNode(port=0, data_dir=tmp_path, actors=[Parcel], trace_ratio=1.0) as node:
-        await until(await node.launch(node.actor(Parcel, ODD).send, -1, id=ODD), "failed")
+        await until_status(await node.launch(node.actor(Parcel, ODD).send, -1, id=ODD), "failed")
         for words in (("list",), ("show", "Parcel", ODD, ODD)):
             told = (await asker(orbit, node)("workflows", *words)).out
             assert "Parcel:[red]" in told
@@ -213,7 +206,7 @@ async def test_the_scheduled_calls_of_runs_say_what_they_do_and_ended_runs_do_no
     async with make_node() as node:
         ask, parcel = asker(orbit, node), node.actor(Parcel, "p")
         await parcel.send(1)
-        await until(await node.launch(parcel.send, 500), "waiting")
+        await until_status(await node.launch(parcel.send, 500), "waiting")
         shown = (await ask("actors", "show", "Parcel", "p")).out
         assert "Parcel:p deletes an ended run" in shown
         assert "Parcel:p wakes a waiting run" in shown
@@ -236,7 +229,7 @@ async def test_an_operator_starts_retries_and_terminates_runs_in_bulk(orbit, mak
         assert "has no workflow 'sign'" in (await ask("start", "Parcel", "a", "sign")).err
         runs = [run async for run in node.runs(Parcel.send)]
         for run in runs:
-            await until(run, "failed")
+            await until_status(run, "failed")
         assert await asyncio.to_thread(failed, Parcel.send) == [(key, "failed") for key in "abc"]
         assert await asyncio.to_thread(failed, Letter.send) == []
         assert "3 runs have failed" in (await asker(orbit, node)("doctor")).out
@@ -276,13 +269,13 @@ async def test_parents_and_children_go_on_after_restores(orbit, tmp_path, monkey
         await node.get_run(node.actor(Parcel, "parent").forward, "r").cancel()
         [restored] = [one async for one in node.runs(node.actor(Parcel, "child").send)]
         assert (await asker(orbit, node)("resume")).status == 0
-        await until(restored, "cancelled")
+        await until_status(restored, "cancelled")
         assert await new.result() == 1
 
 
 async def test_a_failed_run_with_a_key_is_exported_and_imported(orbit, tmp_path, monkeypatch):
     async with OrbitNode(port=0, actors=[Parcel]) as old, OrbitNode(port=0, actors=[Parcel]) as new:
-        await until(await old.launch(old.actor(Parcel, "p", idempotency_key="k").forward, "child", -1), "failed")
+        await until_status(await old.launch(old.actor(Parcel, "p", idempotency_key="k").forward, "child", -1), "failed")
         (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out, encoding="utf-8")
         told = await asker(orbit, new)("actors", "import", tmp_path / "export")
         assert told.status == 0, told.err

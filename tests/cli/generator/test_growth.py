@@ -8,7 +8,7 @@ import pytest
 from orbit_lite.codec import EncodeError, decode, encode
 from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.codec.text import from_text, to_text
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 SCHEMA = """
 syntax = "proto3";

@@ -13,7 +13,7 @@ from orbit_lite.directory.etcd.keys import Entry
 from orbit_lite.errors import LeaseExpired
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.cluster import directory_server
-from tests.actors.store.postgres.test_pooler import pooling
+from tests.helpers.pgbouncer import pooling
 
 pytestmark = pytest.mark.server
 

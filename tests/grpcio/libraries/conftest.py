@@ -21,6 +21,8 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import RequestReceived, StreamEnded
 
+from tests.grpcio.libraries.messages import serialize
+
 #: These switch off telemetry, checks for updates, and look-ups of a cloud's metadata host.
 QUIET = {
     "DAGSTER_DISABLE_TELEMETRY": "1",
@@ -94,15 +96,6 @@ def serve(stack):
         return f"localhost:{port}"
 
     return serve
-
-
-def serialize(message):
-    """Return the bytes of a message of protobuf or proto-plus."""
-    if isinstance(message, bytes):
-        return message
-    return (
-        message.SerializeToString() if hasattr(type(message), "SerializeToString") else type(message).serialize(message)
-    )
 
 
 @pytest.fixture

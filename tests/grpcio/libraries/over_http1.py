@@ -25,7 +25,7 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from qdrant_client import grpc as qdrant
 
 from orbit_lite import rpc
-from tests.grpcio.libraries.conftest import serialize
+from tests.grpcio.libraries.messages import serialize
 from tests.rpc.web.hosting import hosted
 
 pytestmark = pytest.mark.skipif(grpc.__name__ == "grpc", reason="grpcio has no gRPC-Web")

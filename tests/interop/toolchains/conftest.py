@@ -17,10 +17,9 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.server, pytest.mark.timeout(900)]  # the first test waits for a build
+from tests.interop.toolchains.tools import CACHE, HERE, require
 
-HERE = Path(__file__).parent
-CACHE = HERE.parents[2] / ".cache"
+pytestmark = [pytest.mark.server, pytest.mark.timeout(900)]  # the first test waits for a build
 
 
 @dataclass
@@ -28,12 +27,6 @@ class Peer:
     command: list
     #: The folder with the plugins of protoc, and with Java's libraries.
     tools: Path
-
-
-def require(peer, *programs):
-    for program in programs:
-        if shutil.which(program) is None:
-            pytest.skip(f"{peer} needs {program}, which is not installed")
 
 
 @pytest.fixture(scope="session")

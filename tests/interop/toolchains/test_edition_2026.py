@@ -8,22 +8,23 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, json_enumvalue_options_pb2
 
 from orbit_lite.cli.generator import protoc
-from tests.cli.generator import test_editions
-from tests.cli.generator.conftest import install, nullable  # noqa: F401  # fixtures
-from tests.cli.generator.test_editions import (  # noqa: F401  # they run here, too
+from tests.cli.generator.editions import (  # noqa: F401  # they run here, too
+    FEATURES,
     test_bytes_are_refused_known_and_written_again_in_the_same_way,
     test_extensions_follow_the_features_of_their_file_but_always_have_presence,
     test_messages_agree_in_binary_and_in_json,
 )
+from tests.cli.generator.editions import SCHEMA as SCHEMA_2024
+from tests.cli.generator.packages import install, nullable  # noqa: F401  # fixtures
 
 OPTIONS = json_enumvalue_options_pb2.DESCRIPTOR
-SCHEMA = test_editions.SCHEMA.replace("KIND_SOME = 1", 'KIND_SOME = 1 [(pb.enumvalue.json).string = "a few"]').replace(
+SCHEMA = SCHEMA_2024.replace("KIND_SOME = 1", 'KIND_SOME = 1 [(pb.enumvalue.json).string = "a few"]').replace(
     "int32 number = 1;\n  Kind",
     "option features.enforce_proto_limits = LEGACY_NO_EXPLICIT_LIMITS; int32 number = 1; Kind",
 )
 
 
-@pytest.fixture(scope="module", params=test_editions.FEATURES)
+@pytest.fixture(scope="module", params=FEATURES)
 def made(request, java, install, nullable, tmp_path_factory):  # noqa: F811
     folder = tmp_path_factory.mktemp("protos")
     # Maven's protoc comes without its folder `include`.

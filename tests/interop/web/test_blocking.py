@@ -9,7 +9,7 @@ from zipfile import ZipFile
 import pytest
 from google import protobuf
 
-from tests.interop.web.conftest import HERE, prepare_pyodide, run_python
+from tests.interop.web.programs import HERE, prepare_pyodide, run_python
 
 CHECKS = re.findall(r"def (check_\w+)", (HERE / "blocking_caller.py").read_text(encoding="utf-8"))
 

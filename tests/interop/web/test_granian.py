@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 from grpclib.const import Cardinality
 
-from tests.interop.web.conftest import ROOT
+from tests.interop.web.programs import ROOT
 from tests.laws.serving.apps.probe import Note
 from tests.laws.serving.callers import Cell, Outcome
 from tests.laws.serving.paced import PacedHttp

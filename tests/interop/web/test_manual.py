@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
-from tests.docs.conftest import STAND_INS, reader  # noqa: F401  (a fixture)
-from tests.docs.test_pages import follow
-from tests.interop.web.conftest import EXAMPLE, HERE, ROOT, generate, run_python, serving
+from tests.docs.pages import follow
+from tests.docs.reader import STAND_INS, reader  # noqa: F401  (a fixture)
+from tests.interop.web.programs import EXAMPLE, HERE, ROOT, generate, run_python, serving
 
 httpx = pytest.importorskip("httpx")
 

@@ -11,8 +11,8 @@ from textwrap import dedent
 import pytest
 
 from orbit_lite.rpc import Status
-from tests.interop.test_nginx import NGINX, running_nginx
-from tests.interop.web.conftest import HERE, prepare_pyodide, run_python, serving
+from tests.interop.nginx import NGINX, running_nginx
+from tests.interop.web.programs import HERE, prepare_pyodide, run_python, serving
 
 IN_BROWSER = ["connect-json", "connect-binary", "connect-grpc-web", "google-text", "google-binary", "pyodide"]
 CLIENTS = [*IN_BROWSER, "cpython"]

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.idle_time import idle_time
+from tests.helpers.idle_time import idle_time
 
 
 @pytest.fixture(autouse=True)

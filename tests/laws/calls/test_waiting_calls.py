@@ -16,7 +16,7 @@ import orbit_lite.grpcio as grpc
 from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.assignment import Waiter
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 PATH = "/law.Calls/Wait"
 FOR_READY = {"methodConfig": [{"name": [{}], "waitForReady": True}]}

@@ -14,7 +14,7 @@ from orbit_lite.security import ClusterCredentials
 from orbit_lite.services import RaftAdminService, raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit import lite
-from tests.rpc.server.test_mutual_tls import context, files
+from tests.helpers.mutual_tls import context, files
 
 ME = NodeId("a")
 WAYS = ["credentials", "context", "grpclib"]

@@ -10,8 +10,8 @@ import pytest
 from orbit_lite import NodeId
 from orbit_lite.rpc import DrainResult
 from tests import needs
+from tests.helpers.name_server import HOSTS, MOVED, Names
 from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, deployed, running, until
-from tests.laws.members.test_stale_names import HOSTS, MOVED, Names
 
 pytestmark = pytest.mark.usefixtures("idle_time")
 

@@ -16,19 +16,9 @@ from hypothesis import strategies as st
 from orbit_lite import NodeId
 from orbit_lite.raft import NotLeader, PreVoteRequest, WipedNode
 from tests.laws.members.cluster import Cluster
+from tests.laws.members.steps import perform
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
-
-
-async def perform(cluster, steps):
-    """Perform steps such as "stop a, snapshot". Only `add` takes the name of a node that is no member."""
-    for step in steps.split(", "):
-        operation, _, key = step.partition(" ")
-        if not key:
-            await getattr(cluster, operation)()
-        elif operation == "add" or NodeId(key) in cluster.members:
-            await getattr(cluster, operation)(NodeId(key))
-        cluster.check()
 
 
 async def check_laws(cluster):

@@ -1,47 +1,21 @@
 """While names point to old addresses, a write waits. Once they are right, it succeeds, and nobody has to restart."""
 
 import asyncio
-import socket
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
 from orbit_lite.storage import SqliteLogStore
-from tests import needs
-from tests.raft.test_consensus import Ledger
+from tests.helpers.machines import Ledger
+from tests.helpers.name_server import HOSTS, MOVED, NEEDS_NAMES, names
 
-pytestmark = [
-    pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses"),
-    needs.asyncio_loop,  # uvloop does not call socket.getaddrinfo
-]
+__all__ = ["names"]  # fixtures
 
-HOSTS = {"a.test": "127.0.0.2", "b.test": "127.0.0.3", "c.test": "127.0.0.4"}
-MOVED = {"a.test": "127.0.0.3", "b.test": "127.0.0.4", "c.test": "127.0.0.2"}
+
+pytestmark = NEEDS_NAMES
+
 QUICK = RaftConfig(heartbeat_interval=0.05, election_timeout_min=0.3, election_timeout_max=0.6)
-
-
-class Names(dict):
-    """The answers of the name server, and the names that it was asked for."""
-
-    def __init__(self, monkeypatch):
-        super().__init__(HOSTS)
-        self.asked = []
-        look_up = socket.getaddrinfo
-
-        def getaddrinfo(host, *arguments, **options):
-            address = self.get(host, host)
-            self.asked.append(host)
-            return look_up(address, *arguments, **options)
-
-        monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-        monkeypatch.setenv("no_proxy", "*")
-
-
-@pytest.fixture
-def names(monkeypatch):
-    return Names(monkeypatch)
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from dataclasses import replace
 import pytest
 
 from orbit_lite.raft import NotLeader
+from tests.helpers.tracing import on_each_call
 from tests.laws.members import cluster as members
-from tests.tracing import on_each_call
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
 

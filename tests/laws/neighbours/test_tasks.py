@@ -17,7 +17,7 @@ import orbit_lite.grpcio as grpc
 from orbit_lite import OrbitError, rpc
 from tests import needs
 from tests.laws.members.cluster import Cluster
-from tests.laws.members.test_members import perform
+from tests.laws.members.steps import perform
 from tests.laws.neighbours.scene import CLIENTS, KINDS, STUBS, WORD, connect, kinds_of
 
 pytestmark = pytest.mark.usefixtures("watched")

@@ -11,9 +11,9 @@ from grpclib.const import Handler
 
 from orbit_lite import BalancedChannel, ConnectionPool, Executed, errors, rpc
 from orbit_lite.raft import ProposalLost
+from tests.helpers.sub_messages import low_limit  # noqa: F401  # a fixture
+from tests.laws.passing.clients import CLIENTS
 from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, nothing, notify, raising
-from tests.laws.passing.test_refusals import CLIENTS
-from tests.sub_messages import low_limit  # noqa: F401  # a fixture
 
 NO, MAYBE, YES = Executed.NO, Executed.MAYBE, Executed.YES
 SAID_YES = {"orbit-executed": "yes"}

@@ -9,8 +9,8 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_lite import Executed, rpc
 from orbit_proto.orbit.lite import RecordsCommit
+from tests.helpers.sub_messages import low_limit  # noqa: F401  # a fixture
 from tests.laws.passing.scene import PAY
-from tests.sub_messages import low_limit  # noqa: F401  # a fixture
 
 pytestmark = pytest.mark.usefixtures("low_limit")
 

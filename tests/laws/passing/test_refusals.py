@@ -13,7 +13,6 @@ from grpclib.events import RecvRequest, listen
 
 from orbit_lite import (
     AddressableNotFound,
-    BalancedChannel,
     ConnectionPool,
     Executed,
     LoadShed,
@@ -27,53 +26,13 @@ from orbit_lite import (
 )
 from orbit_lite.errors import ClusterError, DrainingError
 from orbit_lite.raft import NotLeader, ProposalLost
-from orbit_lite.rpc import (
-    BlockingChannel,
-    PermissionDenied,
-    Unauthenticated,
-    Unavailable,
-    current_call,
-    in_thread,
-    status_of,
-)
+from orbit_lite.rpc import PermissionDenied, Unauthenticated, Unavailable, current_call, in_thread, status_of
+from tests.laws.passing.clients import CLIENTS, RETRYING, by_channel, by_pool
 from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, failure_of, nothing, notify, raising, refusing
 
 NO, MAYBE = Executed.NO, Executed.MAYBE
 
 # ---------------------------------------------------------------- every client, and every way of serving
-
-
-async def by_channel(scene, url, service):
-    return await failure_of(await scene.channel(url), service)
-
-
-async def by_pool(scene, url, service):
-    pool = await scene.enter_async_context(ConnectionPool())
-    return await failure_of(pool.channel(url), service)
-
-
-async def by_balancer(scene, url, service):
-    return await failure_of(await scene.enter_async_context(BalancedChannel(url)), service)
-
-
-async def by_unary_call(scene, url, service):
-    channel = await scene.channel(url)
-    with pytest.raises(OrbitError) as raised:
-        await channel.unary_unary(service.path, b"", bytes)
-    return raised.value
-
-
-async def by_blocking_channel(scene, url, service):
-    def call():
-        with BlockingChannel.from_url(url) as channel, pytest.raises(OrbitError) as raised:
-            channel.unary_unary(service.path)(b"")
-        return raised.value
-
-    return await asyncio.to_thread(call)
-
-
-RETRYING = [by_pool, by_balancer]
-CLIENTS = [by_channel, by_unary_call, by_blocking_channel, *RETRYING]
 
 
 @pytest.mark.parametrize("client", CLIENTS)

@@ -15,8 +15,8 @@ from orbit_lite.security import ClusterCredentials
 from orbit_lite.services import InvocationStream, OrbitConnectionService, OrbitTransactionService
 from orbit_proto.orbit.lite import ActorsStub, InvokeRequest
 from orbit_proto.orbit.transactions import TransactionServiceStub
-from tests.rpc.server.test_mutual_tls import ask, context, files
-from tests.services.transactions.test_service import Participant, broadcast, request
+from tests.helpers.mutual_tls import ask, context, files
+from tests.services.transactions.participant import Participant, broadcast, request
 
 pytestmark = pytest.mark.pypy
 

@@ -10,7 +10,7 @@ from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.plan import plan_of
 from orbit_lite.codec.well_known import default
 from orbit_proto.orbit.shared import KeyProto, MessageProto
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 STYLES = [generated.Message, generated.NullableMessage]
 

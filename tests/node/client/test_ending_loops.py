@@ -20,7 +20,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite import BalancedChannel, Channel, ConnectionPool, OrbitClient, OrbitNode, Server, actor
+from orbit_lite import BalancedChannel, Channel, ConnectionPool, OrbitClient, OrbitNode, Server
 from orbit_lite.errors import ConfigurationError, Executed
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference, Commit, NodeId, TransactionId
@@ -28,6 +28,7 @@ from orbit_lite.rpc import PoolConfig, TransportConfig
 from orbit_lite.services import GrpcHealthService, GrpcTransactionMessageSender, HealthClient
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageResponse, TransactionServiceBase
+from tests.node.client.bell import Bell
 
 pytestmark = pytest.mark.pypy
 
@@ -42,12 +43,6 @@ WITH_HEALTH = {"healthCheckConfig": {"serviceName": ""}}
 class Participant(TransactionServiceBase):
     async def send_transaction_message(self, request):
         return TransactionMessageResponse(True)
-
-
-@actor("Bell")
-class Bell:
-    async def ring(self) -> str:
-        return "ding"
 
 
 def checking(channel):
@@ -388,9 +383,10 @@ def end_loops_unnoticed(port):
 
 
 @pytest.mark.slow
-async def test_a_client_survives_a_loop_that_closes_without_our_cleanup(servers):
+async def test_a_client_survives_a_loop_that_closes_without_our_cleanup(servers, pytestconfig):
     """It has a process of its own, since the garbage collector complains of each abandoned task and socket."""
-    program = f"import runpy; runpy.run_path({__file__!r})['end_loops_unnoticed']({servers.port})"
+    find_helpers = f"import sys; sys.path.append({str(pytestconfig.rootpath)!r})"
+    program = f"{find_helpers}; import runpy; runpy.run_path({__file__!r})['end_loops_unnoticed']({servers.port})"
     command = sys.executable, "-P", "-c", program
     done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

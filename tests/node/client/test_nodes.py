@@ -13,7 +13,7 @@ from orbit_lite.node.services.actors.shards import ShardsService
 from orbit_lite.rpc import ConnectionPool, Server, TransportConfig
 from orbit_lite.rpc.link import keepalive
 from orbit_proto.orbit import lite
-from tests.node.client.test_client import Node
+from tests.node.client.stand_in import Node
 
 
 class Member(ShardsService):

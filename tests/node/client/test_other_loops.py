@@ -13,7 +13,7 @@ from orbit_lite import Channel, OrbitNode, Server
 from orbit_lite.errors import ConnectError
 from tests.laws.calls.server import ECHO, Service
 from tests.node.client import on_other_loops
-from tests.node.client.test_ending_loops import Bell
+from tests.node.client.bell import Bell
 
 #: rloop leaves sockets of its own unclosed.
 WARNINGS = "-Walways::ResourceWarning", "-Wignore::ResourceWarning:rloop.loop"

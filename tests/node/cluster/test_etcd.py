@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import time
 import urllib.request
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -25,7 +25,6 @@ from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.ports import Answer
 from orbit_lite.directory.etcd.service import DirectoryPeerClient
 from orbit_lite.directory.etcd.tables import Table
-from orbit_lite.directory.etcd.view import View
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference
@@ -36,28 +35,15 @@ from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+from tests.helpers.waiting import until
+from tests.node.cluster.witnesses import Witness, homes, no_cold_start, ready
+
+__all__ = ["no_cold_start"]  # fixtures
 
 pytestmark = pytest.mark.slow
 
 #: For tests that must wait for a lease.
 SHORT = {"lease_duration": 6, "announce_interval": 1}
-
-
-@actor("Witness")
-class Witness:
-    context: Any
-
-    async def home(self) -> tuple[str, int]:
-        return self.context.node_id.key, self.context.epoch
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110  (no event tells of readiness)
-        await asyncio.sleep(0.02)
-
-
-async def homes(node: OrbitNode) -> list[tuple[str, int]]:
-    return await asyncio.gather(*(node.actor(Witness, number).home() for number in range(30)))
 
 
 class Cluster:
@@ -71,30 +57,12 @@ class Cluster:
         return await self._stack.enter_async_context(OrbitNode(node_id=name, **settings))
 
 
-async def ready(*nodes: OrbitNode) -> None:
-    await until(lambda: all(node.readiness().is_ready for node in nodes))
-
-
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     if find_etcd() is None:
         pytest.skip("etcd is not installed")
     async with LocalEtcd(tmp_path / "etcd", election_timeout=0.1) as etcd, AsyncExitStack() as stack:
         yield Cluster(etcd, stack)
-
-
-@pytest.fixture(autouse=True)
-def no_cold_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Skip the wait after a node's first listing, so that leases can be long enough for an overloaded machine."""
-    replace = View.replace
-
-    def trust(view: View, *listing: Any) -> object:
-        lost = replace(view, *listing)
-        if view.listings == 1:
-            view.blind_until = None
-        return lost
-
-    monkeypatch.setattr(View, "replace", trust)
 
 
 def test_the_password_of_etcd_is_never_shown() -> None:

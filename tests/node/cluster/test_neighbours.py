@@ -20,8 +20,9 @@ from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.node.cluster.database import _CREATE
 from tests import needs
 from tests.actors.store.postgres.faults import Link
-from tests.actors.store.postgres.test_neighbours import role_for
-from tests.node.cluster.test_etcd import ready, until
+from tests.helpers.postgres import role_for
+from tests.helpers.waiting import until
+from tests.node.cluster.witnesses import ready
 
 pytestmark = pytest.mark.slow
 

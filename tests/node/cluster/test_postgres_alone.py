@@ -16,9 +16,10 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.actors.store.postgres.test_pooler import pooling
-from tests.node.cluster.test_etcd import Witness, homes, no_cold_start, ready, until  # noqa: F401  # a fixture
-from tests.node.cluster.test_postgres_faults import make_standby, url_of
+from tests.helpers.pgbouncer import pooling
+from tests.helpers.postgres import make_standby, url_of
+from tests.helpers.waiting import until  # a fixture
+from tests.node.cluster.witnesses import Witness, homes, no_cold_start, ready  # noqa: F401  # a fixture
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import asyncio
 import itertools
 import os
 import random
-import shutil
 import signal
 import time
 from collections import Counter
@@ -20,6 +19,7 @@ from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node.security.replicas import create_files
 from orbit_lite.testing.postgres import LocalPostgres
+from tests.helpers.postgres import make_standby, url_of
 from tests.node.cluster.postgres_shop import CONCURRENCY, Desk, Job
 
 pytestmark = [pytest.mark.crash, pytest.mark.real_loop, pytest.mark.usefixtures("postgres")]
@@ -29,24 +29,6 @@ OPENING = 1_000_000
 #: Longer than the lease of 4 s and the time for which the directory keeps a silent node.
 LONG_FREEZE = 8
 PATIENCE = 180
-
-
-def make_standby(standby, primary, *, is_streaming):
-    """Replace the standby's data by a copy of the primary's, and start it."""
-    standby.kill()
-    data = standby.folder / "data"
-    shutil.rmtree(data)
-    options = [f"--dbname={primary.url}", f"--pgdata={data}", "--checkpoint=fast", "--no-sync"]
-    if is_streaming:
-        primary._run("pg_basebackup", *options, "--write-recovery-conf")
-    else:
-        primary._run("pg_basebackup", *options)
-        (data / "standby.signal").touch()
-    standby.start()
-
-
-def url_of(primary, standby):
-    return f"postgresql://postgres@127.0.0.1:{primary.port},127.0.0.1:{standby.port}/postgres"
 
 
 class Containers:

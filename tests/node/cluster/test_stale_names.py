@@ -13,8 +13,11 @@ from orbit_lite.directory.replicated.service import Witnesses
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from orbit_lite.services import AdminClient
-from tests.laws.members.test_stale_names import HOSTS, MOVED, names, pytestmark  # noqa: F401
-from tests.node.cluster.test_etcd import ready, until
+from tests.helpers.name_server import HOSTS, MOVED, NEEDS_NAMES, names  # noqa: F401
+from tests.helpers.waiting import until
+from tests.node.cluster.witnesses import ready
+
+pytestmark = NEEDS_NAMES
 
 
 async def who_answers(channel):

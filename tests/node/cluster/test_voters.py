@@ -17,7 +17,7 @@ from orbit_lite.raft import FollowerStatus, RaftConfig
 from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.rpc import Channel
 from orbit_lite.services import AdminClient
-from tests.raft.test_transfer import Book, File
+from tests.helpers.machines import Book, File
 
 B, C = NodeId("b"), NodeId("c")
 

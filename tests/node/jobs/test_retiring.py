@@ -5,30 +5,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import Jobs, Queue, actor, workflow
+from orbit_lite import actor, workflow
 from orbit_lite.actors.workflows.activation.inbox import Inbox
 from orbit_lite.errors import AddressableNotFound, WorkflowCancelled
 from orbit_lite.testing import MemoryNode, virtual_time
-
-HOUR = 3_600
-DAY = 24 * HOUR
-mail = Queue("mail", concurrency=1)
-shop = Jobs("shop")
-legacy = Jobs("legacy")
-
-
-@shop.job(queue=mail)
-async def send(seconds: int = 0) -> str:
-    await asyncio.sleep(seconds)
-    return "sent"
-
-
-@legacy.job(queue=mail, keep="1h")
-async def digest(seconds: int) -> int:
-    if seconds < 0:
-        raise ValueError(seconds)
-    await asyncio.sleep(seconds)
-    return seconds
+from tests.helpers.retired_jobs import DAY, HOUR, digest, left_of, legacy, mail, send, shop
 
 
 @dataclass
@@ -79,13 +60,6 @@ def code(*parts):
 
 
 ALL = code(shop, legacy, Campaign)
-
-
-async def left_of(node, actor_type):
-    """Return the saved actors of a type, and the scheduled calls to them."""
-    kept = node._wiring.kept
-    calls = [recorded.call for _, recorded in await kept.recorded(100)]
-    return await kept.find(actor_type, "", 100), [call for call in calls if call.target.addressable_type == actor_type]
 
 
 @virtual_time

@@ -9,7 +9,7 @@ from orbit_lite import ActorContext, OrbitNode, TransactionInDoubt, actor
 from orbit_lite.errors import AuthenticationError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.signing.tools import can_sign
-from tests.node.security.test_routes import clients, settings
+from tests.node.security.callers import clients, settings
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 

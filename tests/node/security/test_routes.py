@@ -3,29 +3,28 @@
 import asyncio
 import http.client
 import logging
-import ssl
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Annotated
 from urllib.parse import urlsplit
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitClient, OrbitNode, Unique, UniqueViolation, actor, workflow
+from orbit_lite import ActorContext, OrbitNode, Unique, UniqueViolation, actor, workflow
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.errors import AuthenticationError, OrbitError, Status
-from orbit_lite.model import AddressableReference, Identity, InvocationRequest, Role
+from orbit_lite.model import AddressableReference, InvocationRequest, Role
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.node.admin.doctor.checks import Patient, examine
 from orbit_lite.node.admin.page import application
 from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from orbit_lite.rpc import Cardinality, Channel, current_call
 from orbit_lite.security.permissions import METHODS
-from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.services.connection.stream import InvocationStream
 from orbit_proto.orbit import lite
+from tests.node.security.callers import RULES, clients, settings, trusting
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
@@ -78,43 +77,8 @@ class Loan:
         await self.context.step("take", self.take, code, retries=retries, backoff=3600)
 
 
-RULES = [
-    {"actor": "Loan", "names": ["admin"]},
-    {"actor": "Loan", "names": ["admin"], "find": True},
-    {"actor": "Loan", "names": ["shop", "twin"], "methods": ["add", "take", "take_slowly", "reserve"]},
-    {"actor": "Loan", "names": ["ann", "bob"], "methods": ["grant"], "own_runs": True},
-    {"actor": "Loan", "names": []},
-    {"actor": "Loan", "roles": []},
-    {"actor": "Loan", "methods": []},
-    {"actor": "*", "names": ["admin"]},
-]
-
-
-def settings(folder, rules=RULES):
-    return {
-        "port": 0,
-        "data_dir": folder,
-        "security": SecurityConfig(allow=rules),
-        "authenticate": lambda token: Identity("default", token, frozenset({Role.CLIENT})),
-    }
-
-
 def founder(folder, rules=RULES, **more):
     return OrbitNode(new_cluster=True, secure=True, actors=[Loan], **settings(folder, rules), **more)
-
-
-def trusting(node):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(node.config.data_dir / "cluster.pem")
-    context.set_alpn_protocols(["h2"])
-    return context
-
-
-@asynccontextmanager
-async def clients(node, names):
-    async with AsyncExitStack() as stack:
-        made = [OrbitClient(node.url, ssl=trusting(node), token=name) for name in names.split()]
-        yield [await stack.enter_async_context(client) for client in made]
 
 
 def channel(node, name):

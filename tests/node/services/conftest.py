@@ -1,3 +1,3 @@
-from tests.services.conftest import connect, serve, stack, until
+from tests.helpers.loopback import connect, serve, stack
 
-__all__ = ["connect", "serve", "stack", "until"]
+__all__ = ["connect", "serve", "stack"]

@@ -4,89 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 import shlex
 import subprocess
 import sys
 import threading
 import time
 from dataclasses import dataclass
-from typing import Annotated
-from uuid import uuid4
 
 import pytest
 
-from orbit_lite import ActorContext, Indexed, Jobs, actor, blocking, in_subprocess, read_only, step_key, workflow
+from orbit_lite import ActorContext, Jobs, actor, blocking, in_subprocess, read_only
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.node.testing.scenarios.run import ScenarioSimulation
 from orbit_lite.testing import SimulatedCluster, simulate
 from orbit_lite.testing.clock import Deadlock
+from tests.node.testing.orders import Order, Payments, Purchase, payments
+
+__all__ = ["payments"]  # fixtures
 
 SEEDS = 6
 DAY = 86_400
-
-
-class Payments:
-    def __init__(self):
-        self.charges = {}
-        self.ended = 0
-
-    async def charge(self, cents: int) -> str:
-        self.charges.setdefault(step_key(), cents)
-        return "receipt"
-
-    async def charge_without_key(self, cents: int) -> str:
-        self.charges[uuid4()] = cents
-        return "receipt"
-
-    def charge_on_a_thread(self, cents: int) -> str:
-        time.sleep(1 + random.random())
-        self.charges.setdefault(step_key(), cents)
-        return f"{uuid4()} {time.time()}"
-
-    async def charge_slowly(self, cents: int) -> str:
-        try:
-            await asyncio.sleep(20)
-        finally:
-            self.ended += 1
-        return "receipt"
-
-
-@dataclass
-class Purchase:
-    status: Annotated[str, Indexed] = "new"
-    receipt: str = ""
-
-
-@actor("Order")
-class Order:
-    state: Purchase
-    context: ActorContext
-
-    def __init__(self, charge):
-        self.charge = charge
-
-    @workflow
-    async def fulfil(self, cents: int) -> str:
-        receipt = await self.context.step("charge", self.charge, cents)
-        await self.context.step("paid", self.set_status, "paid", receipt)
-        approved = await self.context.wait("approved", timeout="3d")
-        await self.context.step("done", self.set_status, "shipped" if approved else "held", receipt)
-        return receipt
-
-    async def set_status(self, status: str, receipt: str) -> None:
-        self.state.status, self.state.receipt = status, receipt
-        self.context.publish(status)
-
-    async def charge_at_once(self, cents: int) -> None:
-        self.state.receipt = await self.charge(cents)
-
-    async def approve(self) -> None:
-        self.context.signal("approved", True)
-
-    @read_only
-    async def status(self) -> str:
-        return self.state.status
 
 
 @dataclass
@@ -120,11 +57,6 @@ class Account:
 class Echo:
     async def echo(self) -> None:
         await asyncio.sleep(0.05)
-
-
-@pytest.fixture
-def payments():
-    return Payments()
 
 
 def play(test, seed):
@@ -370,7 +302,7 @@ def test_a_worker_does_not_launch_its_jobs_in_the_real_cluster_of_the_environmen
 
 WRONG = """
 from orbit_lite.testing import simulate
-from tests.node.testing.test_simulate import Order, payments
+from tests.node.testing.orders import Order, payments
 
 @simulate
 async def test_order(cluster, payments):

@@ -24,7 +24,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.core.configurations import bootstrap_state, configuration_command
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Solo
+    from tests.raft.cores import Cluster, Solo
 
     MakeSolo = Callable[..., Solo]
     MakeCluster = Callable[..., Cluster]

@@ -43,7 +43,7 @@ from orbit_lite.raft.core.configurations import bootstrap_state, configuration_c
 from orbit_lite.raft.core.state import MOST_TERMS_AHEAD
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Solo
+    from tests.raft.cores import Solo
 
     MakeSolo = Callable[..., Solo]
     Append = Callable[..., AppendEntriesRequest]

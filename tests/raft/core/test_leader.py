@@ -9,14 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit_lite.errors import ParseError
-from orbit_lite.model import (
-    AppendEntriesRequest,
-    AppendEntriesResponse,
-    LiteCommand,
-    LiteKind,
-    NodeId,
-    VoteRequest,
-)
+from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, LiteKind, NodeId, VoteRequest
 from orbit_lite.raft import (
     ChangeRefused,
     Member,
@@ -33,7 +26,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.core.messages import Outgoing
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Solo
+    from tests.raft.cores import Cluster, Solo
 
     MakeSolo = Callable[..., Solo]
     MakeCluster = Callable[..., Cluster]

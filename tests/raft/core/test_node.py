@@ -16,7 +16,7 @@ from orbit_lite.raft.core.messages import Ready
 from orbit_lite.raft.core.node import RaftCore
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Solo
+    from tests.raft.cores import Cluster, Solo
 
     MakeSolo = Callable[..., Solo]
     MakeCluster = Callable[..., Cluster]

@@ -11,7 +11,7 @@ from orbit_lite.raft.core.messages import Outgoing, ReadState
 from orbit_lite.raft.core.reads import Rounds
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Solo
+    from tests.raft.cores import Cluster, Solo
 
     MakeSolo = Callable[..., Solo]
     MakeCluster = Callable[..., Cluster]

@@ -18,7 +18,7 @@ from orbit_lite.raft.core.messages import Outgoing
 from orbit_lite.raft.core.progress import Progress
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Solo
+    from tests.raft.cores import Cluster, Solo
 
     MakeSolo = Callable[..., Solo]
     MakeCluster = Callable[..., Cluster]

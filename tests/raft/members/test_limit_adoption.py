@@ -11,7 +11,7 @@ from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import virtual_time
 from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Journal, until
-from tests.raft.members.test_session_limit import APPLIED, write_with_a_forgotten_client
+from tests.raft.members.sessions import APPLIED, write_with_a_forgotten_client
 
 pytestmark = pytest.mark.pypy
 

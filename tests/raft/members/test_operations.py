@@ -8,7 +8,7 @@ from orbit_lite.errors import NetworkError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, NotLeader, ProposalLost, TransferFailed
 from orbit_lite.testing.network import MemoryTransport
-from tests.raft.test_consensus_faults import NAMES, PATIENCE, in_virtual_time
+from tests.helpers.raft import NAMES, PATIENCE, in_virtual_time
 
 
 @pytest.mark.parametrize(("size", "down"), [(3, 0), (3, 1), (4, 1), (5, 1), (5, 2)])

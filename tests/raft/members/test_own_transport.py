@@ -8,7 +8,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost, TransferFailed
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
-from tests.raft.test_consensus_faults import CONFIG, NAMES, PATIENCE, in_virtual_time
+from tests.helpers.raft import CONFIG, NAMES, PATIENCE, in_virtual_time
 
 
 class ThreeMethods:

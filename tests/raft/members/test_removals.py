@@ -3,7 +3,7 @@
 from orbit_lite import NodeId
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import MemoryLogStore
-from tests.raft.test_consensus_faults import NAMES, in_virtual_time
+from tests.helpers.raft import NAMES, in_virtual_time
 
 
 class NarrowStore(MemoryLogStore):

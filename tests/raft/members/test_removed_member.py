@@ -10,7 +10,7 @@ from orbit_lite.raft import NotLeader, ProposalLost, RaftConfig
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from tests.laws.members.deployment import Journal, deployed
-from tests.raft.test_departure import cluster, seconds_for
+from tests.raft.departing import cluster, seconds_for
 
 
 async def write_until_refused(node, name, outcomes):

@@ -1,27 +1,20 @@
 """No setting changes what a log entry does: a store keeps the `max_sessions` under which its log is applied."""
 
 import asyncio
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus
-from orbit_lite.raft import Configuration, Member, RaftConfig, SessionForgotten
+from orbit_lite.raft import Configuration, Member, RaftConfig
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.laws.members.deployment import Journal
+from tests.raft.members.sessions import APPLIED, write_with_a_forgotten_client
 
 A, B, C = NAMES = [NodeId(name) for name in "abc"]
-#: What `write_with_a_forgotten_client` applies under a limit of 2. A limit of 1 refuses "x2", and 3 applies "y2".
-APPLIED = [b"x1", b"y1", b"x2", b"z1"]
-
-
-async def write_with_a_forgotten_client(node):
-    for client, seq in ("x", 1), ("y", 1), ("x", 2), ("z", 1), ("y", 2):
-        with suppress(SessionForgotten):
-            await node.propose("log", f"{client}{seq}".encode(), client=client, seq=seq, since=1)
 
 
 @asynccontextmanager

@@ -9,8 +9,8 @@ import pytest
 from orbit_lite import RaftConsensus
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryTransport
+from tests.helpers.raft import NAMES, Lab, in_virtual_time
 from tests.laws.members.cluster import founded_store
-from tests.raft.test_consensus_faults import NAMES, Lab, in_virtual_time
 
 
 class Asking(MemoryTransport):

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite.raft import RaftConsensus, StoreFailed
 from orbit_lite.storage import MemoryLogStore
-from tests.raft.test_consensus_faults import NAMES, PATIENCE, in_virtual_time
+from tests.helpers.raft import NAMES, PATIENCE, in_virtual_time
 
 
 class Work:

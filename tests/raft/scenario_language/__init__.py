@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from .commands import Commands
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Packet
+    from tests.raft.cores import Packet
 
     from .world import MakeCluster
 

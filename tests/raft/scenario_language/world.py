@@ -13,7 +13,7 @@ from orbit_lite.raft.core.messages import Outgoing, ReadState, Ready
 from .text import entries_text, request_text, response_text, state_text, write_text
 
 if TYPE_CHECKING:
-    from tests.raft.conftest import Cluster, Packet
+    from tests.raft.cores import Cluster, Packet
 
 __all__ = ["Draws", "MakeCluster", "World"]
 

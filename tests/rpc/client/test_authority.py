@@ -7,7 +7,7 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import BlockingChannel, Cardinality, Channel, Server
-from tests.rpc.conftest import PATH, Service
+from tests.helpers.echo import PATH, Service
 
 
 async def tell_authority(call):

@@ -17,7 +17,7 @@ from orbit_lite.rpc import (
     TransportConfig,
     Unavailable,
 )
-from tests.rpc.conftest import PATH
+from tests.helpers.echo import PATH
 
 #: More than the first window, which the proxy does not extend: the client cannot finish sending it.
 LARGE = StringValue("x" * 100_000)

@@ -16,7 +16,8 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.grpcio import _threads
 from orbit_lite.rpc import BlockingChannel, RetryConfig
-from tests.rpc.client.test_blocking import PATIENCE, EchoStub, echo, port, until, words  # noqa: F401
+from tests.helpers.waiting import block_until
+from tests.rpc.client.blocking_echo import PATIENCE, EchoStub, echo, port, words  # noqa: F401
 
 pytestmark = [
     # As in any program, the interrupt may hit a finalizer, or drop a coroutine that has not begun.
@@ -80,7 +81,7 @@ def test_a_channel_works_after_an_interrupt_and_keeps_no_call(port, kind, option
             break
         assert_works(channel)
     assert moment > 50
-    until(lambda: channel._channel.open_streams == 0)
+    block_until(lambda: channel._channel.open_streams == 0)
     channel.close()
 
 

@@ -9,7 +9,7 @@ from orbit_lite.rpc import BalancedChannel, ConnectionPool, RetryConfig, Server,
 from orbit_lite.rpc.client.names import KEPT_TIME, SocketAddress, _alternate_families, addresses_of, connect_to_any
 from orbit_lite.testing.clock import virtual_time
 from tests import needs
-from tests.rpc.test_slow_streams import Rows, get
+from tests.rpc.rows import Rows, get
 
 
 def slow_lookups(seconds, *failures):

@@ -25,8 +25,8 @@ from orbit_lite.rpc import (
     TransportConfig,
     current_call,
 )
-from tests.rpc.client.test_blocking import PATIENCE, EchoStub
-from tests.rpc.client.test_blocking_retries import IDEMPOTENT, QUICK, Flaky, serve, service_config  # noqa: F401
+from tests.rpc.client.blocking_echo import PATIENCE, EchoStub
+from tests.rpc.client.flaky import IDEMPOTENT, QUICK, Flaky, serve, service_config  # noqa: F401
 
 LOGGER = "orbit_lite.calls.client"
 SAY = "/test.Echo/Say"

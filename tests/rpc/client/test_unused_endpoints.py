@@ -10,7 +10,7 @@ import pytest
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc import BalancedChannel, ConnectionPool, PoolConfig
 from orbit_lite.testing.clock import virtual_time
-from tests.rpc.test_slow_streams import URL, get, request, serving
+from tests.rpc.rows import URL, get, request, serving
 
 
 def known(pool):

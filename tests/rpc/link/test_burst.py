@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite._base.runtime.wakeup import _IMITATES
 from orbit_lite.rpc.link import burst as _burst
-from tests.rpc.link.test_stream import REQUEST, opened
+from tests.rpc.pairs import REQUEST, opened
 
 
 class Work:

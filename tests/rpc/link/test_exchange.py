@@ -18,7 +18,8 @@ from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import PREFIX
 from tests import needs
-from tests.rpc.conftest import PATH, RawPeer
+from tests.helpers.echo import PATH
+from tests.helpers.raw_peer import RawPeer
 
 pytestmark = needs.fast_paths
 

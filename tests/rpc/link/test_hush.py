@@ -15,7 +15,7 @@ from orbit_lite.rpc.link import hush
 from orbit_lite.rpc.link.stream import Stream
 
 if TYPE_CHECKING:
-    from tests.rpc.conftest import Pair
+    from tests.rpc.pairs import Pair
 
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 PING, PONG = ping_frame(b"12345678"), ping_frame(b"12345678", ack=True)

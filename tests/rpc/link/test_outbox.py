@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from tests import needs
 
 if TYPE_CHECKING:
-    from tests.rpc.conftest import Pair
+    from tests.rpc.pairs import Pair
 
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
@@ -12,31 +11,16 @@ import pytest
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.rpc.link.burst import BURST
 from orbit_lite.rpc.link.endings import ConnectionEnded, StreamReset
-from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.metadata import Headers
 from tests import needs
+from tests.rpc.pairs import REQUEST, MakePair, opened
 
 if TYPE_CHECKING:
-    from tests.rpc.conftest import Pair
+    pass
 
-REQUEST: Headers = (
-    (":method", "POST"),
-    (":scheme", "http"),
-    (":path", "/s/M"),
-)
 HEAD: Headers = ((":status", "200"), ("content-type", "application/grpc"))
 TRAILERS: Headers = (("grpc-status", "0"),)
 WINDOW = 1 << 20
-
-MakePair = Callable[..., Awaitable["Pair"]]
-
-
-async def opened(pair: MakePair) -> tuple[Pair, Stream, Stream]:
-    """Return a pair with one open stream, and both ends of that stream."""
-    joined = await pair()
-    ours = await joined.client.open_stream(lambda: REQUEST)
-    await joined.settle()
-    return joined, ours, joined.accepted[-1]
 
 
 async def test_a_request_and_its_response_arrive_in_order(pair: MakePair) -> None:

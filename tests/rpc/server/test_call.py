@@ -35,7 +35,7 @@ from tests import needs
 from tests.rpc.web.hosting import both_carriers
 
 if TYPE_CHECKING:
-    from tests.rpc.conftest import Served
+    from tests.helpers.echo import Served
 
 pytestmark = pytest.mark.quick
 

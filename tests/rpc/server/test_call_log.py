@@ -9,7 +9,7 @@ import pytest
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import NotFound, Unauthenticated
 from orbit_lite.telemetry.logs import TextFormatter
-from tests.rpc.conftest import PATH
+from tests.helpers.echo import PATH
 from tests.rpc.web.hosting import both_carriers
 
 LOGGER = "orbit_lite.calls.server"

@@ -15,7 +15,7 @@ from orbit_lite.cli.develop.call_target import tls_of
 from orbit_lite.rpc import Channel, ConnectionPool, Server
 from orbit_lite.rpc.tls import FixedCredentials, client_context
 from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredentials
-from tests.rpc.server.test_mutual_tls import ask, context, files
+from tests.helpers.mutual_tls import ask, context, files
 
 pytestmark = pytest.mark.pypy
 

@@ -20,7 +20,7 @@ from orbit_lite.errors import Executed, LoadShed
 from orbit_lite.http2 import Http2Config
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 from tests import needs
-from tests.idle_time import idle_time
+from tests.helpers.idle_time import idle_time
 
 pytestmark = [
     needs.fast_paths,  # without them, no handler begins within its connection's visit

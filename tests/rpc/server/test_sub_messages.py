@@ -12,22 +12,12 @@ from orbit_lite.codec import decode
 from orbit_lite.codec.well_known import Struct
 from orbit_lite.rpc import AsgiServer, Channel, ResourceExhausted, Server, ServerConfig
 from orbit_proto.orbit.lite import RecordsCommit
-from tests.rpc.web.test_asgi import post
-from tests.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
+from tests.helpers.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
+from tests.rpc.server.counter import Counter
+from tests.rpc.web.posting import post
 
 EMPTY = b"\x0a\x00"  # one of the `changes` of a RecordsCommit
 MIB = 1 << 20
-
-
-class Counter:
-    """Answers with the number of changes in the first request."""
-
-    async def count(self, stream):
-        request = await stream.recv_message()
-        await stream.send_message(b"%d" % len(request.changes))
-
-    def __mapping__(self):
-        return {f"/t.Counter/{kind.name}": Handler(self.count, kind, RecordsCommit, bytes) for kind in Cardinality}
 
 
 async def count(port, data, kind=Cardinality.UNARY_UNARY):
@@ -84,7 +74,7 @@ CAPPED_SERVER = """
 import asyncio, resource, sys
 resource.setrlimit(resource.RLIMIT_AS, (1_500_000_000, 1_500_000_000))
 from orbit_lite.rpc import Server
-from tests.rpc.server.test_sub_messages import Counter
+from tests.rpc.server.counter import Counter
 
 async def main():
     async with Server([Counter()]) as server:

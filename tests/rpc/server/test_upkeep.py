@@ -14,7 +14,7 @@ from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, TransportConfi
 from orbit_lite.rpc.server.upkeep import Upkeep, affordable_connections
 
 if TYPE_CHECKING:
-    from tests.rpc.conftest import Served
+    from tests.helpers.echo import Served
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -20,7 +20,8 @@ from orbit_lite.rpc.wire.compression import accepts, compress, decompress
 from relay import Relay
 
 if TYPE_CHECKING:
-    from tests.rpc.conftest import RawPeer, Served
+    from tests.helpers.echo import Served
+    from tests.helpers.raw_peer import RawPeer
 
 Serve = Callable[..., Awaitable["Served"]]
 RawClient = Callable[..., Awaitable["RawPeer"]]

@@ -7,7 +7,7 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite import BalancedChannel, ConnectionPool
 from orbit_lite.model import AddressableReference
-from tests.rpc.conftest import PATH
+from tests.helpers.echo import PATH
 
 
 async def test_an_infinite_timeout_is_not_sent(serve):

@@ -4,7 +4,7 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import ResourceExhausted, ServerConfig, TransportConfig
-from tests.rpc.conftest import PATH
+from tests.helpers.echo import PATH
 from tests.rpc.web.hosting import both_carriers
 
 

@@ -34,6 +34,7 @@ from orbit_lite.rpc import Cardinality, Channel, current_call
 from orbit_lite.services import InvocationStream, OrbitConnectionService
 from orbit_lite.services.connection.service import OPEN_STREAM
 from orbit_proto.orbit.shared import ConnectionServiceBase, MessageProto
+from tests.helpers.waiting import until
 
 REMOTE = AddressableReference.of("Remote", 7)
 LARGE = "x" * (4 << 20)
@@ -156,7 +157,7 @@ async def test_a_large_request_fails_once_and_alone(rust, remote):
     assert (small, rust.large_requests) == (2, 1)
 
 
-async def test_another_peer_takes_a_large_request_and_closing_ends_it(connect, until):
+async def test_another_peer_takes_a_large_request_and_closing_ends_it(connect):
     class Handler:
         async def handle(self, request, **_):
             if request.method == "wait":

@@ -13,13 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.converters import MessageConverter
-from orbit_lite.errors import (
-    AddressableNotFound,
-    DrainingError,
-    Executed,
-    InvocationFailed,
-    OverloadedError,
-)
+from orbit_lite.errors import AddressableNotFound, DrainingError, Executed, InvocationFailed, OverloadedError
 from orbit_lite.model import (
     AddressableReference,
     Content,
@@ -49,7 +43,8 @@ from orbit_proto.orbit.shared import (
     MessageContentProto,
     MessageProto,
 )
-from tests.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
+from tests.helpers.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
+from tests.helpers.waiting import until
 
 NODE = NodeId("n1", "test")
 CALLER = NodeId("n2", "test")
@@ -439,7 +434,7 @@ async def test_a_stream_that_breaks_ends_the_call_and_its_invocations() -> None:
     assert gates.cancelled == ["a"]
 
 
-async def test_a_peer_that_vanishes_in_mid_stream_leaves_nothing_running(serve: Any, until: Any) -> None:
+async def test_a_peer_that_vanishes_in_mid_stream_leaves_nothing_running(serve: Any) -> None:
     gates = Gates()
     service = OrbitConnectionService(NODE, Handler(gates))
     server = await serve(service)

@@ -55,6 +55,7 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.services import InvocationStream, OrbitConnectionService
 from orbit_proto.orbit.shared import MessageContentProto, MessageProto
+from tests.helpers.waiting import until
 
 NODE, PEER = NodeId("n1", "test"), NodeId("n2", "test")
 
@@ -648,7 +649,7 @@ async def test_a_request_over_the_size_limit_fails_alone(serve: Any) -> None:
         await failure(waiting)
 
 
-async def test_a_server_that_dies_ends_its_calls_and_its_successor_is_found(until: Any) -> None:
+async def test_a_server_that_dies_ends_its_calls_and_its_successor_is_found() -> None:
     service = OrbitConnectionService(PEER, Echo())
     async with Server([service]) as first:
         await first.start("127.0.0.1", 0)

@@ -25,6 +25,7 @@ from orbit_lite.services import RaftAdminClient, RaftAdminService
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.network import MemoryNetwork
 from orbit_proto.orbit import lite
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time")]
 
@@ -113,7 +114,7 @@ async def test_the_counts_of_a_node_are_shown_as_time_series(cluster: Cluster) -
     assert metrics['orbit_raft_peer_round_trip_time_seconds{quantile="0.5",to="(default:b)"}'] > 0
 
 
-async def test_a_backup_is_what_the_node_gives_piece_by_piece(connect: Connect, cluster: Cluster, until: Until) -> None:
+async def test_a_backup_is_what_the_node_gives_piece_by_piece(connect: Connect, cluster: Cluster) -> None:
     ended = []
 
     async def pieces() -> AsyncGenerator[bytes, None]:
@@ -237,7 +238,7 @@ async def test_a_change_by_an_unknown_caller_is_refused(cluster: Cluster) -> Non
         await RaftAdminService(cluster.leader).remove_node(lite.RemoveNodeRequest(node_id=str(B)))
 
 
-async def test_a_member_without_a_majority_names_the_voters_that_it_waits_for(cluster: Cluster, until: Until) -> None:
+async def test_a_member_without_a_majority_names_the_voters_that_it_waits_for(cluster: Cluster) -> None:
     assert [(await cluster.clients[node].status()).waits for node in (A, B)] == ["", ""]
     survivor = cluster.leader
     await cluster.network.stop(cluster.network.nodes[B])

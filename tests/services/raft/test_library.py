@@ -9,7 +9,7 @@ from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, sta
 from orbit_lite.errors import ParseError
 from orbit_lite.raft import NotLeader
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
-from tests.raft.test_consensus import Ledger
+from tests.helpers.machines import Ledger
 
 FOUNDERS = [NodeId(f"n{number}") for number in (1, 2, 3)]
 

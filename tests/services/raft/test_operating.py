@@ -12,7 +12,7 @@ from orbit_lite.raft import ChangeRefused
 from orbit_lite.services import RaftAdminService
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, contents, export_snapshot, kept, read_backup
 from orbit_lite.storage.rows import load_entry
-from tests.raft.test_consensus import Ledger
+from tests.helpers.machines import Ledger
 from tests.storage.contract import entries_of
 
 A, B, C = map(NodeId, "abc")

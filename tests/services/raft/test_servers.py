@@ -17,9 +17,9 @@ from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.services import RaftAdminClient, RaftAdminService, raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit import lite
+from tests.helpers.machines import Book, File, Ledger
+from tests.helpers.raft import FAST_CONFIG
 from tests.laws.members.cluster import founded_store
-from tests.raft.test_consensus import CONFIG, Ledger
-from tests.raft.test_transfer import Book, File
 
 pytestmark = pytest.mark.usefixtures("idle_time")
 
@@ -45,7 +45,7 @@ class Members:
         self.transports[name] = transport
         cleanup.push_async_callback(transport.close)
         machines = self.machines[name] = {"data": Ledger(), "book": Book(File())}
-        config = replace(CONFIG, election_timeout_min=0.3, election_timeout_max=0.6, heartbeat_interval=0.1)
+        config = replace(FAST_CONFIG, election_timeout_min=0.3, election_timeout_max=0.6, heartbeat_interval=0.1)
         node = RaftConsensus(name, NAMES, config, store=self.stores[name], machines=machines)
         await node.start(transport)
         cleanup.push_async_callback(node.stop)

@@ -50,6 +50,7 @@ from orbit_proto.orbit.transactions import (
     TransactionMessageResponse,
     TransactionServiceBase,
 )
+from tests.helpers.waiting import until
 from tests.services.transactions.broadcasts import missed, outcome_of
 
 SELF = NodeId("n0")
@@ -277,7 +278,6 @@ async def test_a_message_waits_for_a_node_that_comes_up(
     directory: Directory,
     dead: socket.socket,
     stack: AsyncExitStack,
-    until: Any,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     directory.hosts[A], directory.urls[NodeId("n1")] = NodeId("n1"), url(dead)

@@ -3,25 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 
 import orbit_lite
-from orbit_lite.converters import TransactionIdConverter, TransactionMessageConverter
+from orbit_lite.converters import TransactionIdConverter
 from orbit_lite.converters.presence import build
-from orbit_lite.errors import (
-    AddressableNotFound,
-    InvocationFailed,
-    NetworkError,
-    OrbitError,
-    OverloadedError,
-)
+from orbit_lite.errors import AddressableNotFound, InvocationFailed, NetworkError, OrbitError, OverloadedError
 from orbit_lite.model import (
     Acknowledge,
     AddressableReference,
@@ -42,7 +33,7 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
-from orbit_lite.rpc import Channel, Deadline, InvalidArgument, Server, current_deadline
+from orbit_lite.rpc import Channel, InvalidArgument, Server
 from orbit_lite.services import OrbitTransactionService
 from orbit_lite.services.transactions.service import MAX_TARGETS
 from orbit_lite.testing import strategies as orbit
@@ -59,37 +50,11 @@ from orbit_proto.orbit.transactions import (
     TransactionStatusRequest,
     VoteMessage,
 )
+from tests.helpers.waiting import until
 from tests.rpc.virtual import route_to
+from tests.services.transactions.participant import NODE, PEER, SENDER, TX, Act, Participant, broadcast, request, wire
 
-NODE, PEER = NodeId("n1"), NodeId("n2")
-SENDER = "(default:n2)"
-TX = TransactionId("t1", PEER, datetime(2026, 1, 1, tzinfo=UTC))
 ACCOUNT = AddressableReference.of("Account", "a")
-
-Act = Callable[[AddressableReference], Awaitable[object]]
-
-
-@dataclass
-class Participant:
-    """Records what it handles; `act` decides what becomes of it."""
-
-    act: Act | None = None
-    known: dict[str, tuple[TransactionState, tuple[AddressableReference, ...]]] = field(default_factory=dict)
-    handled: list[tuple[AddressableReference, TransactionMessage, NodeId]] = field(default_factory=list)
-    deadlines: list[Deadline | None] = field(default_factory=list)
-
-    async def handle(self, target: AddressableReference, message: TransactionMessage, *, sender: NodeId) -> None:
-        self.handled.append((target, message, sender))
-        self.deadlines.append(current_deadline())
-        if self.act is not None:
-            await self.act(target)
-
-    async def status(self, transaction_id: str) -> tuple[TransactionState, tuple[AddressableReference, ...]] | None:
-        return self.known.get(transaction_id)
-
-    @property
-    def targets(self) -> list[str]:
-        return [str(target) for target, _, _ in self.handled]
 
 
 def refusing(*errors: Exception) -> Act:
@@ -122,28 +87,6 @@ def service(participant: Participant) -> OrbitTransactionService:
 @pytest.fixture
 async def stub(service: OrbitTransactionService, connect: Any) -> TransactionServiceStub:
     return TransactionServiceStub(await connect(service))
-
-
-def wire(message: TransactionMessage) -> TransactionMessageProto:
-    return TransactionMessageConverter.to_proto(message)
-
-
-def request(
-    key: str = "a",
-    *,
-    message: TransactionMessageProto | None = None,
-    timeout_ms: int = 0,
-    sender: str = SENDER,
-    kind: str = "Account",
-) -> TransactionMessageRequest:
-    message = wire(Commit(TX)) if message is None else message  # an empty message is false
-    return TransactionMessageRequest(sender, kind, key, message, timeout_ms)
-
-
-def broadcast(*targets: str, timeout_ms: int = 0, sender: str = SENDER) -> BroadcastMessageRequest:
-    """Make a broadcast. targets: written as `Type:key`."""
-    addressees = [Target(*target.split(":", 1)) for target in targets]
-    return BroadcastMessageRequest(sender, addressees, wire(Commit(TX)), timeout_ms)
 
 
 # ------------------------------------------------------------ one message
@@ -385,7 +328,9 @@ async def test_every_question_about_a_transactions_status_is_handled(
 
 
 async def test_a_duplicate_joins_the_first_one_and_outlives_its_caller(
-    stub: TransactionServiceStub, service: OrbitTransactionService, participant: Participant, until: Any
+    stub: TransactionServiceStub,
+    service: OrbitTransactionService,
+    participant: Participant,
 ) -> None:
     go_on = asyncio.Event()
     participant.act = lambda target: go_on.wait()
@@ -551,7 +496,8 @@ async def test_a_target_that_is_named_twice_is_handled_once_and_counted_twice(
 
 
 async def test_a_broadcast_handles_its_targets_at_once_but_not_all(
-    stub: TransactionServiceStub, participant: Participant, until: Any
+    stub: TransactionServiceStub,
+    participant: Participant,
 ) -> None:
     go_on = asyncio.Event()
     participant.act = lambda target: go_on.wait()

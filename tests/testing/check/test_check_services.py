@@ -1,33 +1,26 @@
 """`check_services` finds planted faults, shows how to repeat them, and leaves healthy services alone."""
 
 import asyncio
-import importlib.util
 import itertools
 import linecache
 import logging
-import os
 import re
 import runpy
-import shutil
 import subprocess
 import sys
 import threading
 import time
-from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-from grpclib.const import Cardinality, Handler
 
-from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.rpc import Channel, Internal, Server, ServerApp, ServerConfig, Unauthenticated, in_thread
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.rpc import Internal, ServerApp, ServerConfig, Unauthenticated, in_thread
 from orbit_lite.testing import check_services
-from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse
+from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckResponse
+from tests.testing.check.findings import HERE, error_of_pasted, finding_of, generate, service_of
 
 pytestmark = pytest.mark.pypy
 
-HERE = Path(__file__).parent
-ROOT = HERE.parents[2]
 #: The class in carts.py → the start of its finding, and the number of calls that it needs.
 FAULTS = {
     "UnsetMessage": ("AttributeError", 2),
@@ -44,22 +37,6 @@ FAULTS = {
 SLOW = [pytest.mark.slow, pytest.mark.same_everywhere]
 
 
-def generate(name, folder):
-    """Generate NAME.proto into the package NAME_proto, by the checkout: the network wheel has no generator."""
-    if not (shutil.which("protoc") or importlib.util.find_spec("grpc_tools")):
-        pytest.skip("protoc is not installed")
-    program = f"""if True:
-        from pathlib import Path
-        from orbit_lite.cli.generator import protoc
-
-        generated = protoc.generate(["{name}.proto"], include=[Path({str(HERE)!r})], nullable=True)
-        for path, content in generated.files.items():
-            protoc.write(Path("{name}_proto", path), content)
-    """
-    checkout = {"PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'gen'}"}
-    subprocess.run([sys.executable, "-c", program], cwd=folder, env=os.environ | checkout, check=True)
-
-
 @pytest.fixture(scope="module")
 def carts(tmp_path_factory):
     folder = tmp_path_factory.mktemp("carts")
@@ -67,25 +44,6 @@ def carts(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(folder)
         return runpy.run_path(str(HERE / "carts.py"), run_name="__main__")  # else 3.15 warns in tracebacks
-
-
-async def finding_of(services, **options):
-    """Return the headline and the code of the only finding."""
-    with pytest.raises(AssertionError) as raised:
-        await check_services(services, **options)
-    [finding] = [part for part in str(raised.value).split("\n\n") if "\n    " in part]
-    return finding.split("\n", 1)
-
-
-async def error_of_pasted(code, service):
-    names = {}
-    exec(f"async def pasted(channel):\n{code}", names)  # noqa: S102
-    async with Server([service]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            with pytest.raises(OrbitError) as raised:
-                await names["pasted"](channel)
-    return raised.value
 
 
 @pytest.mark.slow
@@ -132,11 +90,6 @@ class Healthy(HealthBase):
 
     def __mapping__(self):
         return {path: handler for path, handler in super().__mapping__().items() if not path.endswith("/List")}
-
-
-def service_of(handler, request_type=HealthCheckRequest):
-    mapping = {"/own.Own/Do": Handler(handler, Cardinality.UNARY_UNARY, request_type, request_type)}
-    return SimpleNamespace(__mapping__=lambda: mapping)
 
 
 async def echo(call):

@@ -8,8 +8,7 @@ import pytest
 
 from orbit_lite.rpc import AlreadyExists, InvalidArgument, NotFound
 from orbit_lite.testing import check_services
-from tests.testing.check.test_check_services import error_of_pasted, finding_of, service_of
-from tests.testing.check.test_reach import TEXTS, service_with
+from tests.testing.check.findings import TEXTS, error_of_pasted, finding_of, service_of, service_with
 
 
 def message_class(name, **types):

@@ -15,11 +15,10 @@ import pytest
 from orbit_lite.rpc import AlreadyExists, NotFound
 from orbit_lite.testing import check_services
 from orbit_proto.grpc.health.v1 import HealthCheckRequest
-from tests.testing.check.test_check_services import error_of_pasted, finding_of, generate, service_of
+from tests.testing.check.findings import TEXTS, error_of_pasted, finding_of, generate, service_with
 
 HERE = Path(__file__).parent
 FAULTS = set(re.findall(r'"(\w+)" in self.faults', (HERE / "library.py").read_text(encoding="utf-8")))
-TEXTS = {"", "'", "\0", "a" * 300}
 
 
 @pytest.fixture(scope="module")
@@ -43,14 +42,6 @@ def open_library(api):
     yield open_library
     for library in opened:
         library.db.close()
-
-
-def service_with(work, request_type=HealthCheckRequest):
-    async def handle(call):
-        work(await call.recv_message())
-        await call.send_message(request_type())
-
-    return service_of(handle, request_type)
 
 
 @pytest.mark.slow

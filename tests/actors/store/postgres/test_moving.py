@@ -16,7 +16,7 @@ from orbit_lite.model.records import Change, ChangeSet, Life
 from orbit_lite.model.rows import IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 
 if TYPE_CHECKING:
-    from tests.actors.store.conftest import Connect
+    pass
 
 ALICE = AddressableReference.of("Account", "alice")
 
@@ -31,7 +31,7 @@ class Dying(RecordsMachine):
                 raise StateUnavailable("killed")
 
 
-async def test_nobody_uses_records_that_are_moved_in_part_and_a_late_copy_changes_nothing(connect: Connect) -> None:
+async def test_nobody_uses_records_that_are_moved_in_part_and_a_late_copy_changes_nothing(connect) -> None:
     machine = Dying()
     log = LoneLog(machine)
     old, (new, store) = Journal(log, machine, name="old", clock=lambda: 0), await connect(opens=False)
@@ -55,7 +55,7 @@ async def test_nobody_uses_records_that_are_moved_in_part_and_a_late_copy_change
     assert (await new.claim(ALICE)).state is None
 
 
-async def test_rows_and_indexes_move_with_their_records(connect: Connect) -> None:
+async def test_rows_and_indexes_move_with_their_records(connect) -> None:
     machine = RecordsMachine()
     log = LoneLog(machine)
     old, (new, store) = Journal(log, machine, name="old", clock=lambda: 0), await connect(opens=False)

@@ -20,10 +20,10 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.records import ChangeSet
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_proto.orbit import lite
+from tests.actors.store.postgres.changes import A_ROW, ALICE, CITY, fateful_change, save, tidy
 from tests.actors.store.postgres.faults import until
-from tests.actors.store.postgres.test_pooler import pooling
-from tests.actors.store.postgres.test_rows import A_ROW, CITY, save, tidy
-from tests.actors.store.postgres.test_store import ALICE, change
+from tests.helpers.pgbouncer import pooling
+from tests.helpers.postgres import role_for
 
 WRITE = "SELECT pg_logical_emit_message(true, 'test', '')::TEXT"
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
@@ -57,16 +57,6 @@ async def cancel_wait(postgres, work):
     task = asyncio.ensure_future(work)
     await until(lambda: task.done() or postgres.sql(f"SELECT pg_cancel_backend(pid) {WAITING}"))
     await asyncio.gather(task, return_exceptions=True)
-
-
-def role_for(postgres, database_url, connections):
-    """Return a new role that owns the schema, and its URL."""
-    role = f"role_{uuid.uuid4().hex}"
-    schema = database_url.rpartition("=")[2]
-    postgres.sql(
-        f"CREATE ROLE {role} LOGIN CONNECTION LIMIT {connections}; CREATE SCHEMA {schema} AUTHORIZATION {role}"
-    )
-    return role, database_url.replace("postgres@", f"{role}@")
 
 
 # ---------------------------------------------------------------- connections
@@ -146,7 +136,7 @@ async def test_exports_take_turns(connect, monkeypatch):
 @pytest.mark.parametrize("question", ["recall", "begin", "answer"])
 async def test_no_node_reports_a_visible_commit_that_the_standby_lacks(connect, postgres, monkeypatch, question):
     (journal, _), (other, store) = await connect(), await connect()
-    changes = replace(await change(journal, answers={"pay": "1"}), transaction="pay", begun=journal.index)
+    changes = replace(await fateful_change(journal, answers={"pay": "1"}), transaction="pay", begun=journal.index)
     monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 0.0)
     async with standby_away(postgres):
         await cancel_wait(postgres, journal.commit(changes))
@@ -172,7 +162,7 @@ async def test_the_upgrade_by_another_node_is_no_failure(connect):
 
 async def test_no_row_of_the_journals_gets_many_versions(connect):
     journal, store = await connect()
-    [first] = (await change(journal)).changes
+    [first] = (await fateful_change(journal)).changes
     for read in range(2 * WRITES_PER_ROW):
         await journal.commit(ChangeSet([replace(first, read=read, version=read + 1)]))
     assert await store.database.reader.run("SELECT count(*) FROM $schema.journals") == [[3]]
@@ -201,7 +191,7 @@ async def test_an_entry_that_was_given_up_has_no_effect_after_the_next_one(conne
 
 async def test_a_sequence_that_a_move_has_left_behind_is_advanced(connect, postgres, database_url):
     async def schedule(journal, name):
-        await journal.commit(await change(journal, later=[LaterCall(name, ALICE, "ring", "[]", 5)]))
+        await journal.commit(await fateful_change(journal, later=[LaterCall(name, ALICE, "ring", "[]", 5)]))
 
     for name in "abc":
         await schedule((await connect())[0], name)

@@ -10,9 +10,8 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.rows import GetActors, IndexKey, SpaceChange
 from orbit_proto.orbit import lite
+from tests.actors.store.postgres.changes import A_ROW, ALICE, BOB, LATE, account, save
 from tests.actors.store.postgres.faults import Link
-from tests.actors.store.postgres.test_rows import A_ROW, ALICE, BOB, account, save
-from tests.actors.store.postgres.test_seen import LATE
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -14,51 +14,21 @@ from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode
 from orbit_lite.actors.store.postgres.keys import position
-from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.errors import CommitRefused, UniqueViolation
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.rows import GetActors, GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from releases import EARLIER
+from tests.actors.store.postgres.changes import A_ROW, ALICE, BOB, CITY, account, change, save, then, tidy
 
 pytestmark = pytest.mark.same_everywhere
 
 GUIDE = Path(__file__).parents[4] / "docs/cluster/postgresql.md"
-A_ROW = {"map": SpaceChange({b"k": b"v"})}
-CITY = [IndexKey("city", b"Oslo")]
-
-
-def account(key):
-    return AddressableReference.of("Account", key)
-
-
-ALICE, BOB = account("alice"), account("bob")
-
-
-async def change(journal, actor, state=b"1", **more):
-    life = await journal.claim(actor)
-    return Change(actor, life.epoch, life.version, life.version + 1, state, **more)
-
-
-async def save(journal, actor, state=b"1", **more):
-    await journal.commit(ChangeSet([saved := await change(journal, actor, state, **more)]))
-    return saved
-
-
-async def then(journal, earlier, state=b"1", **more):
-    saved = Change(earlier.actor, earlier.epoch, earlier.version, earlier.version + 1, state, **more)
-    await journal.commit(ChangeSet([saved]))
-    return saved
 
 
 async def found(journal, question):
     [page] = await journal.read([question])
     return [one.actor for one in page.actors]
-
-
-async def tidy(store):
-    await store.database.writer.run("UPDATE $schema.store SET expire_ms = 0")
-    await Upkeep(store).tidy()
 
 
 async def until_a_statement_waits(store):

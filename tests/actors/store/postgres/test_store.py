@@ -12,28 +12,21 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import ACTORS
 from orbit_lite.actors.store.ports import Counts
 from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.actors.store.rules import RecordsState
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
-from orbit_lite.model import AddressableReference, LaterCall
-from orbit_lite.model.records import Change, ChangeSet, TransactionEnd
+from orbit_lite.model import LaterCall
+from orbit_lite.model.records import ChangeSet, TransactionEnd
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_proto.orbit import lite
+from tests.actors.store.postgres.changes import ALICE, fateful_change
 
 if TYPE_CHECKING:
-    from tests.actors.store.conftest import Connect
+    pass
 
 pytestmark = pytest.mark.same_everywhere
-
-ALICE = AddressableReference.of("Account", "alice")
-
-
-async def change(journal: Journal, **more: Any) -> ChangeSet:
-    life = await journal.claim(ALICE)
-    return ChangeSet([Change(ALICE, life.epoch, life.version, life.version + 1, b"fateful", **more)])
 
 
 class Proxy:
@@ -78,14 +71,14 @@ class Proxy:
 
 @pytest.mark.parametrize("lost", ["reply", "statement"])
 async def test_a_commit_whose_connection_breaks_counts_once(
-    connect: Connect, postgres: LocalPostgres, database_url: str, lost: str
+    connect, postgres: LocalPostgres, database_url: str, lost: str
 ) -> None:
     proxy = Proxy(postgres.port)
     server = await asyncio.start_server(proxy.accept, "127.0.0.1")
     journal, store = await connect(
         database_url.replace(f":{postgres.port}/", f":{server.sockets[0].getsockname()[1]}/")
     )
-    commit = journal.commit(await change(journal))
+    commit = journal.commit(await fateful_change(journal))
     if lost == "reply":
         proxy.forward.set()
         await proxy.ran.wait()
@@ -101,10 +94,10 @@ async def test_a_commit_whose_connection_breaks_counts_once(
 
 @pytest.mark.slow
 async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_the_next(
-    connect: Connect, postgres: LocalPostgres, monkeypatch: pytest.MonkeyPatch
+    connect, postgres: LocalPostgres, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal, store = await connect()
-    changes = await change(journal)
+    changes = await fateful_change(journal)
     monkeypatch.setattr("orbit_lite.actors.store.journal._PATIENCE", 0.0)
     store.database.writer._driver._usock.settimeout(0.05)
     postgres.pause()
@@ -124,7 +117,7 @@ async def test_a_frozen_server_leaves_a_commit_unknown_and_a_dead_one_refuses_th
     assert not store.problem
 
 
-async def test_closing_does_not_wait_for_a_frozen_server(connect: Connect, postgres: LocalPostgres) -> None:
+async def test_closing_does_not_wait_for_a_frozen_server(connect, postgres: LocalPostgres) -> None:
     journal, store = await connect(timeout=3600)
     postgres.pause()
     try:
@@ -138,21 +131,21 @@ async def test_closing_does_not_wait_for_a_frozen_server(connect: Connect, postg
 
 
 @pytest.mark.parametrize("isolation", ["read committed", "repeatable read", "serializable"])
-async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(connect: Connect, isolation: str) -> None:
+async def test_nodes_that_start_at_once_and_fight_for_an_actor_lose_no_commit(connect, isolation: str) -> None:
     nodes = await asyncio.gather(*(connect() for _ in range(4)))
     assert len({store.database.identity for _, store in nodes}) == 1
     for _, store in nodes:
         await store.database.writer.run(f"SET default_transaction_isolation = '{isolation}'")
-    [first] = (await change(nodes[0][0])).changes
+    [first] = (await fateful_change(nodes[0][0])).changes
     for read in range(5):
         commits = [journal.commit(ChangeSet([replace(first, read=read, version=read + 1)])) for journal, _ in nodes]
         ends = await asyncio.gather(*commits, return_exceptions=True)
         assert sorted(type(end).__name__ for end in ends) == [*["CommitRefused"] * 3, "NoneType"]
 
 
-async def test_a_commit_is_refused_if_a_claim_ends_while_its_statement_runs(connect: Connect) -> None:
+async def test_a_commit_is_refused_if_a_claim_ends_while_its_statement_runs(connect) -> None:
     (journal, _), (_, other) = await connect(), await connect()
-    changes = await change(journal)
+    changes = await fateful_change(journal)
     await other.database.writer.run("BEGIN")
     await other.database.writer.run("UPDATE $schema.records SET epoch = epoch + 1")
     commit = journal.commit(changes)
@@ -163,9 +156,9 @@ async def test_a_commit_is_refused_if_a_claim_ends_while_its_statement_runs(conn
         await commit
 
 
-async def test_clusters_in_one_database_have_their_own_records(connect: Connect, postgres: LocalPostgres) -> None:
+async def test_clusters_in_one_database_have_their_own_records(connect, postgres: LocalPostgres) -> None:
     (one, _), (other, _) = [await connect(postgres.url, cluster=name) for name in ("Shop-1", "\"; '")]
-    await one.commit(await change(one))
+    await one.commit(await fateful_change(one))
     assert (await other.claim(ALICE)).state is None
 
 
@@ -173,16 +166,16 @@ async def test_clusters_in_one_database_have_their_own_records(connect: Connect,
     ("damage", "problem"),
     [("UPDATE $schema.store SET version = 3", "use a newer one"), ("DROP SCHEMA $schema CASCADE", "does not hold")],
 )
-async def test_a_node_does_not_reconnect_to_other_tables(connect: Connect, damage: str, problem: str) -> None:
+async def test_a_node_does_not_reconnect_to_other_tables(connect, damage: str, problem: str) -> None:
     _, store = await connect()
     await store.database.writer.run(damage)
     with closing(store.database.connect(30)) as connection, pytest.raises(ConfigurationError, match=problem):
         await connection.run("SELECT 1")
 
 
-async def test_one_node_gets_a_due_call_until_it_stops_renewing_its_lease(connect: Connect) -> None:
+async def test_one_node_gets_a_due_call_until_it_stops_renewing_its_lease(connect) -> None:
     (journal, one), (_, other) = await connect(), await connect()
-    await journal.commit(await change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
+    await journal.commit(await fateful_change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
     [(_, call)] = await one.take_due(5, 10, ())
     assert not await other.take_due(5, 10, ())
     await one.database.writer.run("UPDATE $schema.calls SET leased_ms = 0")
@@ -192,27 +185,29 @@ async def test_one_node_gets_a_due_call_until_it_stops_renewing_its_lease(connec
     assert await other.take_due(5, 10, ()) == [("Account:s:alice", call)]
 
 
-async def test_any_node_expires_old_results_and_counts(connect: Connect) -> None:
+async def test_any_node_expires_old_results_and_counts(connect) -> None:
     journal, store = await connect()
     run, upkeep = store.database.writer.run, Upkeep(store)
-    await journal.commit(await change(journal, answers={"old": "1"}))
+    await journal.commit(await fateful_change(journal, answers={"old": "1"}))
     await run("UPDATE $schema.answers SET span = span - 4")
-    await journal.commit(await change(journal, answers={"new": "2"}, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
+    await journal.commit(
+        await fateful_change(journal, answers={"new": "2"}, later=[LaterCall("x", ALICE, "ring", "[]", 5)])
+    )
     await upkeep.tidy()
     await upkeep.probe()
     assert await run("SELECT result FROM $schema.answers") == [[b"2"]]
     assert store.counts() == Counts(records=1, calls=1, parked=0, next_ms=5)
 
 
-async def test_an_attempt_whose_abort_may_be_forgotten_is_refused_also_by_a_node_that_slept(connect: Connect) -> None:
+async def test_an_attempt_whose_abort_may_be_forgotten_is_refused_also_by_a_node_that_slept(connect) -> None:
     journal, store = await connect()
-    changes = await change(journal)
+    changes = await fateful_change(journal)
     vars(store.database)["_read_ms"] -= 3_600_000
     with pytest.raises(CommitRefused, match="too long ago"):
         await journal.commit(replace(changes, transaction="t", begun=journal.index))
 
 
-async def test_a_node_learns_of_claims_and_aborts_that_concern_its_locks(connect: Connect) -> None:
+async def test_a_node_learns_of_claims_and_aborts_that_concern_its_locks(connect) -> None:
     (journal, store), (other, _) = await connect(), await connect()
     ends = list[TransactionEnd]()
     journal.on_transaction(ends.append, {"t"})
@@ -225,10 +220,10 @@ async def test_a_node_learns_of_claims_and_aborts_that_concern_its_locks(connect
 
 
 @pytest.mark.parametrize("hours", [1, -1], ids=["outage or step forward", "step back"])
-async def test_results_and_aborts_outlast_a_jump_of_the_servers_clock(connect: Connect, hours: int) -> None:
+async def test_results_and_aborts_outlast_a_jump_of_the_servers_clock(connect, hours: int) -> None:
     journal, store = await connect()
-    await journal.commit(replace(await change(journal), transaction="paid", begun=journal.index))
-    late = replace(await change(journal), transaction="late", begun=journal.index)
+    await journal.commit(replace(await fateful_change(journal), transaction="paid", begun=journal.index))
+    late = replace(await fateful_change(journal), transaction="late", begun=journal.index)
     await store.database.writer.run(f"UPDATE $schema.store SET ticked_ms = ticked_ms - {hours * 3_600_000}")
     vars(store.database)["_read_at"] -= 3600
     assert await journal.recall("paid") is not None
@@ -242,7 +237,7 @@ async def test_results_and_aborts_outlast_a_jump_of_the_servers_clock(connect: C
 
 @pytest.mark.parametrize("level", ["on", "off", "local", "remote_write"])
 async def test_an_entry_is_not_acknowledged_before_a_synchronous_standby_has_it(
-    connect: Connect, postgres: LocalPostgres, level: str
+    connect, postgres: LocalPostgres, level: str
 ) -> None:
     async def name_standby(name: str) -> None:
         postgres.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{name}'")
@@ -275,11 +270,9 @@ async def test_an_entry_is_not_acknowledged_before_a_synchronous_standby_has_it(
     assert await store.propose(ACTORS, entry)
 
 
-async def test_a_commit_takes_one_round_trip_from_the_first_one_on(
-    connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_commit_takes_one_round_trip_from_the_first_one_on(connect, monkeypatch: pytest.MonkeyPatch) -> None:
     journal, store = await connect()
-    changes, waits = await change(journal), []
+    changes, waits = await fateful_change(journal), []
     for connection in (store.database.writer, store.database.reader):
         wait = connection._driver.handle_messages
         monkeypatch.setattr(connection._driver, "handle_messages", lambda of, wait=wait: waits.append(wait(of)))
@@ -287,17 +280,17 @@ async def test_a_commit_takes_one_round_trip_from_the_first_one_on(
     assert len(waits) == 1
 
 
-async def test_a_session_that_has_lost_its_prepared_statements_goes_on(connect: Connect) -> None:
+async def test_a_session_that_has_lost_its_prepared_statements_goes_on(connect) -> None:
     journal, store = await connect()
-    await journal.commit(await change(journal))
+    await journal.commit(await fateful_change(journal))
     await store.database.writer.run("DEALLOCATE ALL")
-    await journal.commit(await change(journal))
+    await journal.commit(await fateful_change(journal))
     assert (await journal.claim(ALICE)).version == 2
 
 
-async def test_a_server_without_fsync_is_named_once(connect: Connect, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_server_without_fsync_is_named_once(connect, caplog: pytest.LogCaptureFixture) -> None:
     journal, _ = await connect()
-    await journal.commit(await change(journal))
+    await journal.commit(await fateful_change(journal))
     assert caplog.text.count("has fsync=off") == 1
 
 
@@ -311,7 +304,7 @@ async def test_a_server_without_fsync_is_named_once(connect: Connect, caplog: py
     ],
 )
 async def test_nothing_is_created_where_another_application_has_one_of_the_names(
-    connect: Connect, postgres: LocalPostgres, database_url: str, theirs: str
+    connect, postgres: LocalPostgres, database_url: str, theirs: str
 ) -> None:
     schema = database_url.rpartition("=")[2]
     postgres.sql(f"CREATE SCHEMA {schema}; CREATE {theirs.format(schema)}")
@@ -323,7 +316,7 @@ async def test_nothing_is_created_where_another_application_has_one_of_the_names
 
 
 async def test_other_tables_in_the_schema_get_a_warning(
-    connect: Connect, postgres: LocalPostgres, database_url: str, caplog: pytest.LogCaptureFixture
+    connect, postgres: LocalPostgres, database_url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     schema = database_url.rpartition("=")[2]
     postgres.sql(f"CREATE SCHEMA {schema}; CREATE TABLE {schema}.customers (id int)")
@@ -332,7 +325,7 @@ async def test_other_tables_in_the_schema_get_a_warning(
 
 
 async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
-    connect: Connect, postgres: LocalPostgres, database_url: str
+    connect, postgres: LocalPostgres, database_url: str
 ) -> None:
     journal, store = await connect()
     database = store.database
@@ -341,11 +334,11 @@ async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
 
     async def work() -> int:
         """Commit, schedule a call and deliver it. Return how many pages of both tables the server has read so far."""
-        await journal.commit(await change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
+        await journal.commit(await fateful_change(journal, later=[LaterCall("x", ALICE, "ring", "[]", 5)]))
         (_, call), *_ = await store.take_due(5, 10, ())
         vars(store)["_renewed_ms"] = 0
         await store.take_due(5, 10, [call.number])
-        await journal.commit(await change(journal, cancelled=["x"]))
+        await journal.commit(await fateful_change(journal, cancelled=["x"]))
         return await pages()
 
     async def pages() -> int:
@@ -357,7 +350,7 @@ async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
         )
         return int(count)
 
-    await journal.commit(await change(journal))
+    await journal.commit(await fateful_change(journal))
     postgres.sql("VACUUM ANALYZE {0}.records, {0}.calls".format(database_url.rpartition("=")[2]))
     await work()
     many = "FROM generate_series(1, 50000) AS n"
@@ -378,7 +371,7 @@ async def test_statements_leave_no_garbage_for_the_collector(connect):
     try:
         before = count_states()
         for _ in range(10):
-            await journal.commit(await change(journal))
+            await journal.commit(await fateful_change(journal))
         assert count_states() - before <= 2  # upkeep may be under way
     finally:
         gc.enable()

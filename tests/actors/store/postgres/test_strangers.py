@@ -24,7 +24,7 @@ from orbit_lite.transactions.entries import Close, encode
 from orbit_lite.transactions.participant import branch_name
 from orbit_proto.orbit import lite
 from tests.actors.store.postgres.faults import Link, hurry, until
-from tests.actors.store.postgres.test_pooler import pooling
+from tests.helpers.pgbouncer import pooling
 
 begun: Counter[str] = Counter()
 ended: set[str] = set()

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import InvocationFailed, WorkflowCancelled, actor, workflow
 from orbit_lite.testing import virtual_time
-from tests.actors.workflows.conftest import Cluster, findings_for
+from tests.actors.workflows.scripted import Cluster, findings_for
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 

@@ -12,7 +12,7 @@ from orbit_lite.actors.threads import Lane
 from orbit_lite.actors.threads.places import Places
 from orbit_lite.node.admin.data.runs import Runs
 from orbit_lite.testing import MemoryNode
-from tests.actors.test_threads import skip
+from tests.actors.busy_threads import skip
 
 
 class Gate:

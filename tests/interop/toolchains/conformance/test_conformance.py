@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests import needs
-from tests.interop.toolchains.conftest import CACHE, require
+from tests.interop.toolchains.tools import CACHE, require
 
 pytestmark = needs.signals
 

@@ -5,7 +5,7 @@ from contextlib import closing
 
 from orbit_lite import OrbitNode
 from orbit_lite.cli.demo.bank import Account
-from tests.browser import Browser
+from tests.helpers.browser import Browser
 from tests.node.admin.page.visitor import Visitor
 from tests.raft.processes.networks import CLIENTS, HOSTS, NOBODY, Network, ip
 

@@ -18,9 +18,9 @@ from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference
 from tests import needs
-from tests.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM, Browser
+from tests.helpers.namespaces import why_not
 from tests.node.admin.page.visitor import Visitor
-from tests.raft.processes.test_partitioned_nodes import why_not
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
 

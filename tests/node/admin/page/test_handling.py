@@ -9,7 +9,7 @@ import pytest
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Int32Key, NoKey, Role
 from orbit_lite.security.signing.tools import can_sign
-from tests.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM, Browser
 from tests.node.admin.page.visitor import Visitor
 
 pytestmark = [

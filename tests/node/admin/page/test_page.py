@@ -16,11 +16,10 @@ from orbit_lite import ActorContext, DurableDict, DurableList, InvocationFailed,
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import current_call
 from orbit_lite.security.signing.tools import can_sign
-from tests import browser
+from tests.helpers import browser
+from tests.node.admin.page.visitor import EVIL
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")]
-
-EVIL = "<img src=x onerror=alert(1)>"
 
 
 @actor(EVIL)

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing
 from typing import Any
 
 import pytest
 
 from orbit_lite.node.admin.page import port as module
 from orbit_lite.node.admin.page.port import AdminPort
-
-Application = Callable[[Any, Any, Any], Awaitable[None]]
-
-REQUEST = "GET / HTTP/1.1\nHost: localhost\n\n"
+from tests.node.admin.page.sockets import REQUEST, Application, asking, serving
 
 
 def stream(is_over: asyncio.Event) -> Application:
@@ -29,27 +24,6 @@ def stream(is_over: asyncio.Event) -> Application:
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
     return answer
-
-
-@asynccontextmanager
-async def serving(application: Application) -> AsyncIterator[tuple[AdminPort, int]]:
-    port = AdminPort(application)
-    listener = socket.create_server(("127.0.0.1", 0))
-    await port.start(listener)
-    try:
-        yield port, listener.getsockname()[1]
-    finally:
-        await port.close()
-
-
-@asynccontextmanager
-async def asking(number: int, text: str) -> AsyncIterator[asyncio.StreamReader]:
-    reader, writer = await asyncio.open_connection("127.0.0.1", number)
-    writer.write(text.replace("\n", "\r\n").encode())
-    yield reader
-    writer.close()
-    with suppress(ConnectionError):
-        await writer.wait_closed()
 
 
 async def rest(reader: asyncio.StreamReader) -> bytes:

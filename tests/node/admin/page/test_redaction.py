@@ -16,8 +16,8 @@ from orbit_lite.node.admin.status.chronicle import Event
 from orbit_lite.node.admin.status.diagnosis import Stall
 from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember, overview
 from orbit_lite.security.signing.tools import can_sign
-from tests import browser
-from tests.node.admin.page.test_application import Node, ask
+from tests.helpers import browser
+from tests.node.admin.page.stand_in import Node, ask
 
 httpx = pytest.importorskip("httpx")
 

@@ -13,7 +13,7 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.node.admin.page.actions import as_operator
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
-from tests.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM, Browser
 from tests.node.admin.page.visitor import Visitor, shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]

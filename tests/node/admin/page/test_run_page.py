@@ -17,7 +17,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Role
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.security.signing.tools import can_sign
-from tests.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM, Browser
 from tests.node.admin.page.visitor import Visitor, shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]

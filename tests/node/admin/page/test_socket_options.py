@@ -2,7 +2,7 @@
 
 import socket
 
-from tests.node.admin.page.test_port import REQUEST, asking, serving
+from tests.node.admin.page.sockets import REQUEST, asking, serving
 
 
 async def test_a_connection_sends_without_delay_and_is_probed():

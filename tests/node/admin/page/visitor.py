@@ -107,3 +107,6 @@ class Visitor:
         """Return the table of methods: the cells of each row, by the method's name."""
         cells = "[...row.querySelectorAll('span, small, .number')].map(cell => cell.textContent)"
         return {name: rest for name, *rest in await self.run(f"[...methods.rows].map(row => {cells})")}
+
+
+EVIL = "<img src=x onerror=alert(1)>"

@@ -1,3 +1,3 @@
-from tests.services.conftest import connect, serve, stack
+from tests.helpers.loopback import connect, serve, stack
 
 __all__ = ["connect", "serve", "stack"]

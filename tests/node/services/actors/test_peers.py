@@ -35,6 +35,7 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.context import call_scope
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services import ActorsService, OrbitConnectionService
+from tests.helpers.waiting import until
 
 SELF, PEER = NodeId("n1"), NodeId("n2")
 
@@ -118,7 +119,8 @@ async def test_a_node_that_nobody_knows_is_not_found(peers: PeerStreams) -> None
 
 
 async def test_a_node_that_has_moved_is_called_at_its_new_address(
-    cluster: Cluster, peers: PeerStreams, until: Any
+    cluster: Cluster,
+    peers: PeerStreams,
 ) -> None:
     old = await cluster.add(PEER)
     waiting = asyncio.create_task(peers.invoke(PEER, request("wait")))
@@ -167,7 +169,8 @@ async def test_a_message_that_is_passed_on_without_a_limit_has_the_nodes(cluster
 
 
 async def test_calls_to_a_node_that_the_cluster_gives_up_do_not_wait_for_their_time_limit(
-    cluster: Cluster, serve: Any, until: Any
+    cluster: Cluster,
+    serve: Any,
 ) -> None:
     """The node may be frozen: then its connections look alive."""
 
@@ -215,7 +218,7 @@ async def test_a_transaction_stops_waiting_for_a_connection_to_a_node_that_is_go
         await peers.close()
 
 
-async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Cluster, peers: PeerStreams, until: Any) -> None:
+async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Cluster, peers: PeerStreams) -> None:
     service = cluster.services[await cluster.add(PEER)]
     waiting = asyncio.create_task(peers.invoke(PEER, request("wait")))
     await until(lambda: service.in_flight == 1)
@@ -228,7 +231,7 @@ async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Cluster, 
     await until(lambda: service.in_flight == 0)
 
 
-async def test_streams_run_over_the_connections_of_a_pool(cluster: Cluster, until: Any) -> None:
+async def test_streams_run_over_the_connections_of_a_pool(cluster: Cluster) -> None:
     endpoint = await cluster.add(PEER)
     async with ConnectionPool() as pool:
         peers = PeerStreams(SELF, cluster, pool)

@@ -36,7 +36,7 @@ from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_proto.orbit import lite
 
 if TYPE_CHECKING:
-    from tests.services.conftest import Serve
+    pass
 
 pytestmark = pytest.mark.quick
 
@@ -166,7 +166,7 @@ class Bank:
 
 
 @pytest.fixture
-async def bank(serve: Serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
+async def bank(serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
     machine = RecordsMachine()
     log, clock = LoneLog(machine), count(1)
     Homes.urls = {}

@@ -47,7 +47,7 @@ from orbit_lite.services import GrpcHealthService, HealthState
 from orbit_lite.services.health import ServingStatus
 from orbit_lite.testing.clock import virtual_time
 from tests import needs
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 PATH = "/test.Who/UNARY_UNARY"
 POLL = "/test.Who/Poll"

@@ -17,8 +17,8 @@ from orbit_lite import actor, workflow
 from orbit_lite.actors.runs.rows import StepRow
 from orbit_lite.actors.workflows.replay.identity.earlier import values_digest
 from orbit_lite.testing import MemoryNode, virtual_time
-from tests.actors.test_changed_classes import findings_of
-from tests.actors.workflows.conftest import Node, findings_for
+from tests.actors.workflows.scripted import Node, findings_for
+from tests.helpers.findings import findings_of
 
 pytestmark = pytest.mark.real_loop
 

@@ -11,7 +11,7 @@ import pytest
 from orbit_lite import actor, step_key, workflow
 from orbit_lite.actors.runs.rows import StepRow
 from orbit_lite.testing import virtual_time
-from tests.actors.workflows.conftest import findings_for
+from tests.actors.workflows.scripted import findings_for
 
 pytestmark = pytest.mark.real_loop
 

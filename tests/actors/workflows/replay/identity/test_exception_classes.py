@@ -9,7 +9,7 @@ import pytest
 from orbit_lite.actors.runs.problems import RESUME_ADVICE
 from orbit_lite.actors.workflows.replay import failures
 from orbit_lite.testing import virtual_time
-from tests.actors.workflows.conftest import findings_for
+from tests.actors.workflows.scripted import findings_for
 
 pytestmark = pytest.mark.real_loop
 
