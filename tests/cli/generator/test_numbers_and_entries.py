@@ -9,7 +9,7 @@ import pytest
 from orbit_lite.codec import DecodeError, EncodeError, decode, encode
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import varint
-from tests.tracing import on_each_call
+from tests.helpers.tracing import on_each_call
 
 pytestmark = pytest.mark.pypy
 
