@@ -39,6 +39,14 @@ def fields_by_name(cls: Any) -> dict[str, FieldPlan]:
     return names | {field.proto_name: field for field in fields} | {field.json_name: field for field in fields}
 
 
+@lru_cache(1024)
+def _message_fields_by_name(cls: Any) -> dict[str, FieldPlan]:
+    """Return those of `fields_by_name` that hold messages."""
+    if not is_message(cls):  # the detail of an error only stands in for a message
+        return {}
+    return {name: field for name, field in fields_by_name(cls).items() if field.kind == "message"}
+
+
 def map_items(field: FieldPlan, value: Any, convert: Callable[[Any], Any]) -> Any:
     """Convert each item in the JSON of a repeated field or a map, or else the field's only value."""
     if field.label is Label.REPEATED:
@@ -87,9 +95,8 @@ def sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | N
 
 def visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
     """Replace the JSON of each sub-message in place by `replace(sub_message, json)`. Return the same for `message`."""
-    cls: Any = type(message)
-    fields = fields_by_name(cls) if is_message(cls) else {}  # the detail of an error only stands in for a message
-    for name in fields.keys() & value.keys() if isinstance(value, dict) else ():
+    fields = _message_fields_by_name(type(message))
+    for name in fields.keys() & value.keys() if fields and isinstance(value, dict) else ():
         for key, part in sub_messages(message, fields[name]):
             holder, place = (value, name) if key is None else (value[name], key)
             holder[place] = visit(part, holder[place], replace)

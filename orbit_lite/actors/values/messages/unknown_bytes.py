@@ -61,6 +61,8 @@ def _note(run: Run, message: Any, written: Any) -> Any:
 
 
 def _add(run: Run, message: Any, value: Any) -> Any:
+    if type(value) is dict and "@type" not in value:  # it has no note, and is no Any
+        return value
     special = table_of(type(message)).special
     if special is pb.Any and "@type" in value and has_unknown(value):
         content = _content_of(message)
@@ -85,12 +87,16 @@ def _visit_content(content: Any, value: dict[str, Any], replace: Callable[[Any, 
 
 def _merge(message: Any, data: bytes, run: Run) -> None:
     plan = plan_of(type(message))
-    known = _known_in(message, data)
+    numbers = _numbers_in(data)
+    declared = [field for field in plan.fields if field.number in numbers]
+    if not declared:  # there is nothing to decode
+        raw_state(message)["_unknown_fields"] = message._unknown_fields + data
+        return
+    known = _fitting(declared, message, data)
     for field in known:
         rival = message._group_current[field.oneof] if field.oneof else None
         if rival not in (None, field.name):  # a node that did not know the field has set that member later
-            kept = next(other for other in plan.fields if other.name == rival)
-            on_doubt.get()(two_members(plan.cls, kept, field))
+            on_doubt.get()(two_members(plan.cls, plan.by_name[rival], field))
             data = _without(field, data)
         elif field.kind != "enum":  # a closed enum may have both known and unknown values
             _clear(message, field)
@@ -99,14 +105,9 @@ def _merge(message: Any, data: bytes, run: Run) -> None:
         raw_state(message)[_KNOWN_LATER] = frozenset(field.name for field in known)
 
 
-def _known_in(message: Any, data: bytes) -> list[FieldPlan]:
-    """Return the fields of a message's class to which encoded fields give a value."""
-    cls = type(message)
-    numbers = _numbers_in(data)
-    fields = [field for field in plan_of(cls).fields if field.number in numbers]
-    if not fields:
-        return []
-    misfits = _numbers_in(decode(cls, encode(message) + data, limits=LIMITS)._unknown_fields)
+def _fitting(fields: list[FieldPlan], message: Any, data: bytes) -> list[FieldPlan]:
+    """Return those of a message's fields to which the encoded fields in `data` give a value."""
+    misfits = _numbers_in(decode(type(message), encode(message) + data, limits=LIMITS)._unknown_fields)
     return [field for field in fields if field.number not in misfits]
 
 
