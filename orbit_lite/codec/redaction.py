@@ -39,7 +39,8 @@ def _shown_value(field: FieldPlan, value: object) -> object:
 
 def shown_field(field: FieldPlan, value: object) -> str:
     """Return a field as the `repr` of its message shows it."""
-    return f"{field.name}={_shown_value(field, value)!r}"
+    shown = _shown_value(field, value) if field.redacted else value  # most fields need no call
+    return f"{field.name}={shown!r}"
 
 
 def rich_fields(message: Message) -> Iterator[tuple[str, object, object]]:

@@ -34,6 +34,7 @@ _T = TypeVar("_T")
 Fields: TypeAlias = Mapping[str, object]
 
 _PLACEHOLDER = betterproto.PLACEHOLDER
+_plan_of = functools.cache(plan_of)  # a cache is faster than a look into the class
 
 
 def fields(message: betterproto.Message) -> Fields:
@@ -51,22 +52,16 @@ def build(cls: type[_M], /, **values: object) -> _M:
     If the result is put into another message, it counts as set there, and is sent even if it has no fields. For
     example, a transaction's YES vote is such an empty sub-message.
     """
-    oneof_of = _oneof_of(cls)
-    message, state = plan_of(cls).new()
+    plan = _plan_of(cls)
+    message, state = plan.new()
     for name, value in values.items():
-        if name not in oneof_of:
+        if name not in plan.by_name:
             raise TypeError(f"{cls.__name__} has no field {name!r}")
         if value is not None:
             state[name] = value
-            if (oneof := oneof_of[name]) is not None:
+            if plan.oneofs and (oneof := plan.by_name[name].oneof) is not None:
                 state["_group_current"][oneof] = name
     return message  # type: ignore[no-any-return]  # an _M
-
-
-@functools.cache
-def _oneof_of(cls: type[betterproto.Message]) -> dict[str, str | None]:
-    """Return the oneof of each field of a message class, by field name, with None for a field outside oneofs."""
-    return {field.name: field.oneof for field in plan_of(cls).fields}
 
 
 def is_present(message: betterproto.Message, name: str) -> bool:
@@ -75,7 +70,7 @@ def is_present(message: betterproto.Message, name: str) -> bool:
     This leaves the message unchanged, whereas reading an unset field as an attribute may store a default in it.
     """
     value = fields(message)[name]
-    if _oneof_of(type(message))[name] is not None:
+    if _plan_of(type(message)).by_name[name].oneof is not None:
         return value is not _PLACEHOLDER and value is not None
     return not _is_absent(value)
 
