@@ -57,7 +57,7 @@ class Shop:
         return self.node.actor(Till, name, idempotency_key=key, **options)
 
     def set_upgraded(self, is_finished):
-        self.node._wiring.hosting.actors._shared.has_version_8 = lambda: is_finished
+        object.__setattr__(self.node._wiring.hosting.actors._shared, "has_version_8", lambda: is_finished)
 
     async def launch(self, step):
         self._step = step

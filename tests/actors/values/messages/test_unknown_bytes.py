@@ -326,7 +326,7 @@ async def test_a_run_that_release_0_16_may_replay_sees_none_until_it_starts_over
                 self.context.start_over(Older.FromString(SENT), False)
 
     async with MemoryNode(actors=[Entry]) as node:
-        node.system._shared.has_version_8 = lambda: False
+        object.__setattr__(node.system._shared, "has_version_8", lambda: False)
         run = await node.launch(node.actor(Entry, "a").run, Older.FromString(SENT))
         await asyncio.sleep(60)
         await node.restart()
@@ -358,7 +358,7 @@ async def test_they_do_not_count_for_the_limits_of_a_run_that_sees_none(source):
     async with MemoryNode(actors=[Entry]) as node:
         with pytest.raises(OrbitError, match="past the limit"):
             await result(node.actor(Entry, "a"))
-        node.system._shared.has_version_8 = lambda: False
+        object.__setattr__(node.system._shared, "has_version_8", lambda: False)
         assert bytes(await result(node.actor(Entry, "b"))) == bytes(Older(path="app"))
 
 
@@ -397,7 +397,7 @@ async def test_methods_get_and_give_them_once_the_upgrade_is_finished(is_finishe
             yield Older.FromString(SENT)
 
     async with OrbitNode(port=0, actors=[Entry, Source], data_dir=tmp_path) as node, OrbitClient(node.url) as client:
-        node.actors._shared.has_version_8 = lambda: is_finished
+        object.__setattr__(node.actors._shared, "has_version_8", lambda: is_finished)
         await client.actor(Entry, "a").take("argument", [Older.FromString(SENT)])
         await client.actor(Entry, "a").plan()
         seen["saved answer"] = bytes(await client.actor(Entry, "a").change())
