@@ -13,10 +13,34 @@ from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 #: Stands between the positional and the keyword arguments in a key.
 _KEYWORDS = object()
+
+
+class Memo(dict[K, V]):
+    """The results of a pure function, by its one argument. A hit costs less than one of `lru_cache`, most so on PyPy.
+
+    Args:
+        most: the number of results at which it forgets all of them.
+    """
+
+    __slots__ = ("_function", "_most")
+
+    def __init__(self, function: Callable[[K], V], most: int) -> None:
+        super().__init__()
+        self._function = function
+        self._most = most
+
+    def __missing__(self, key: K) -> V:
+        if len(self) >= self._most:
+            self.clear()
+        result = self[key] = self._function(key)
+        return result
 
 
 class _CachedProperty(functools.cached_property[Any]):

@@ -218,7 +218,8 @@ class HeaderMemory:
         self.said: _Said = _Lexicon(WriteTable(), 0)
         self._filled: list[dict[Any, Any]] = []
         self._left = _ROOM
-        self._shapes: dict[tuple[Field | str, ...], HeaderBlock] = {}  # of valid requests, with the fields in `_FIXED`
+        #: For the shape of each valid request: a block with its fields in `_FIXED`, and the positions of the others.
+        self._shapes: dict[tuple[Field | str, ...], tuple[HeaderBlock, list[int]]] = {}
         self._skipped: object = None  # the key of the last block that was not cached
         self._skips = 0  # the number of such blocks since one was cached
 
@@ -274,24 +275,19 @@ class HeaderMemory:
             block: is not oversized, and has only printable characters.
             size: the bytes of its fields.
         """
-        parts: list[Field | str] = []
-        others = []
-        for field in block.fields:
-            if field[0] in _FIXED:
-                parts.append(field)
-            else:
-                parts.append(field[0])
-                others.append(field)
-        shape = tuple(parts)
-        if (fixed := self._shapes.get(shape)) is not None:
+        fields = block.fields
+        shape = tuple([field[0] if field[0] not in _FIXED else field for field in fields])
+        if (known := self._shapes.get(shape)) is not None:
+            fixed, positions = known
             block.plain = "request"
-            block._split = fixed, others
+            block._split = fixed, [fields[position] for position in positions]
             return
         with suppress(Malformed):  # the reader of the frame checks again, and resets the stream
             block.check("request")
         if block.plain is not None:
-            fixed = HeaderBlock(tuple([field for field in block.fields if field[0] in _FIXED]))
-            self.keep(self._shapes, shape, fixed, size + _BLOCK)
+            fixed = HeaderBlock(tuple([field for field in fields if field[0] in _FIXED]))
+            positions = [position for position, field in enumerate(fields) if field[0] not in _FIXED]
+            self.keep(self._shapes, shape, (fixed, positions), size + _BLOCK)
 
 
 class HeaderDecoder:

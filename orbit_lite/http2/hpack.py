@@ -23,10 +23,12 @@ block than we need for a whole call. So we take only the RFC's tables from the l
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
 from hpack.table import HeaderTable
 
+from orbit_lite._base.caches import Memo
 from orbit_lite.http2.huffman import decode_huffman
 
 Field: TypeAlias = tuple[str, str]
@@ -58,6 +60,10 @@ _OVERHEAD = 32
 #: A reader remembers strings of these lengths, such as tokens, up to _ROOM encoded bytes in all.
 _LONG = range(128, 4097)
 _ROOM = 8192
+#: It finds them by so many of their last bytes, where a token has its signature. Hashing all would take far longer.
+_TAIL = 32
+#: A reader also remembers so many short names that come as strings.
+_MOST_NAMES = 32
 
 
 class HpackFault(Exception):
@@ -84,6 +90,13 @@ class ReadTable:
     limit: int = TABLE_SIZE
 
 
+def _with_sizes(fields: Fields) -> list[tuple[Field, int]]:
+    return [(field, len(field[0]) + len(field[1]) + _OVERHEAD) for field in fields]
+
+
+_STATIC_ENTRIES = _with_sizes(_STATIC)
+
+
 class Reader:
     """Decodes the peer's header blocks, in the order in which they were sent.
 
@@ -98,16 +111,17 @@ class Reader:
             at each string only when it arrives, so a token in the table is not checked again for each block.
     """
 
-    __slots__ = ("_entries", "_largest", "_long", "_long_size", "_used", "is_printable", "size", "table")
+    __slots__ = ("_entries", "_largest", "_long", "_long_size", "_names", "_used", "is_printable", "size", "table")
 
     def __init__(self, table: ReadTable, largest: int) -> None:
         self.table = table
         self.size = 0
         self.is_printable = False
         self._largest = largest
-        self._entries = [*_STATIC, *table.entries]
+        self._entries = _STATIC_ENTRIES + _with_sizes(table.entries)
         self._used = list_size(table.entries)
-        self._long: dict[bytes, str] = {}  # recent long and printable strings, by their encoded form
+        self._names: dict[bytes, str] = {}  # recent printable names, by their encoded form
+        self._long: dict[bytes, tuple[bytes, str]] = {}  # recent long and printable strings, encoded and decoded
         self._long_size = 0
 
     def decode(self, block: bytes) -> Fields:
@@ -129,25 +143,31 @@ class Reader:
         while at < end:
             first = block[at]
             if 0x80 < first < 0xFF:  # an index that fits one byte (§6.1)
-                field = entries[first - 0x81]
+                field, field_size = entries[first - 0x81]
                 at += 1
             elif first >= 0x80:  # a longer index
                 index, at = _read_integer(block, at, 0x7F)
                 if index == 0:
                     raise HpackFault("it has the index 0")
-                field = entries[index - 1]
+                field, field_size = entries[index - 1]
             elif first < 0x20 or first >= 0x40:  # a literal (§6.2)
                 mask = 0x0F if first < 0x20 else 0x3F
                 if first & mask:
                     index, at = _read_integer(block, at, mask)
-                    name = entries[index - 1][0]
+                    name = entries[index - 1][0][0]
                 else:
-                    name, at = self._read_string(block, at + 1)
+                    name_end = at + 2 + (block[at + 1] & 0x7F)  # if the name is short
+                    if known := self._names.get(block[at + 1 : name_end]):
+                        name = known
+                        at = name_end
+                    else:
+                        name, at = self._read_name(block, at + 1)
                 value, at = self._read_string(block, at)
                 field = name, value
+                field_size = len(name) + _OVERHEAD + len(value)
                 if first >= 0x40:  # it enters the table (§6.2.1)
-                    entries.insert(_STATIC_COUNT, field)
-                    self._used += len(name) + len(value) + _OVERHEAD
+                    entries.insert(_STATIC_COUNT, (field, field_size))
+                    self._used += field_size
                     self._evict(limit)
                     added += 1
             else:  # a new limit (§6.3), at most twice and before the first field (§4.2)
@@ -160,12 +180,12 @@ class Reader:
                 self._evict(limit)
                 continue
             fields.append(field)
-            size += len(field[0]) + len(field[1]) + _OVERHEAD
+            size += field_size
             if size > largest:
                 raise ListTooLarge(f"header list over {largest} bytes")
         self.size = size
         if added or updates:
-            dynamic = tuple(entries[_STATIC_COUNT:])
+            dynamic = tuple([field for field, _ in entries[_STATIC_COUNT:]])
             if dynamic != self.table.entries or limit != self.table.limit:
                 self.table = ReadTable(dynamic, limit)
         return tuple(fields)
@@ -173,15 +193,25 @@ class Reader:
     def _evict(self, limit: int) -> None:
         """Drop the oldest entries until the table has at most `limit` bytes (§4.3, §4.4)."""
         while self._used > limit:
-            name, value = self._entries.pop()
-            self._used -= len(name) + len(value) + _OVERHEAD
+            _, size = self._entries.pop()
+            self._used -= size
+
+    def _read_name(self, block: bytes, at: int) -> tuple[str, int]:
+        """Return what `_read_string` does, and remember the name if it is short and printable."""
+        name, end = self._read_string(block, at)
+        if end - at < 0x7F and name.isprintable():
+            if len(self._names) >= _MOST_NAMES:
+                self._names.clear()
+            self._names[block[at:end]] = name
+        return name, end
 
     def _read_string(self, block: bytes, at: int) -> tuple[str, int]:
         """Return the string that begins at `at`, and the position after it (§5.2)."""
         first = block[at]
-        end = at + 1 + first
+        begin = at + 1
+        end = begin + first
         if first < 0x7F and end <= len(block):  # short and without Huffman coding, like nearly all that we send
-            text = block[at + 1 : end].decode("latin-1")
+            text = block[begin:end].decode("latin-1")
             if not text.isprintable():
                 self.is_printable = False
             return text, end
@@ -189,16 +219,16 @@ class Reader:
         end = begin + length
         if end > len(block):
             raise HpackFault("a string is cut off")
-        encoded = block[at:end]
-        if (known := self._long.get(encoded)) is not None:
-            return known, end
+        known = self._long.get(block[end - _TAIL : end])
+        if known is not None and block.startswith(known[0], at):
+            return known[1], end
         decoded = decode_huffman(block[begin:end]) if first >= 0x80 else block[begin:end].decode("latin-1")
         if decoded is None:
             raise HpackFault("a string has an invalid Huffman code")
         if not decoded.isprintable():
             self.is_printable = False
         elif length in _LONG:
-            self._remember(encoded, decoded)
+            self._remember(block[at:end], decoded)
         return decoded, end
 
     def _remember(self, encoded: bytes, text: str) -> None:
@@ -206,7 +236,7 @@ class Reader:
         if self._long_size > _ROOM:
             self._long.clear()
             self._long_size = len(encoded)
-        self._long[encoded] = text
+        self._long[encoded[-_TAIL:]] = encoded, text
 
 
 def _read_integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
@@ -265,7 +295,7 @@ class Writer:
         table: the dynamic table for the next block. It stays the same object until a block changes the table.
     """
 
-    __slots__ = ("_dynamic", "table")
+    __slots__ = ("_dynamic", "_indexed", "table")
 
     def __init__(self, table: WriteTable) -> None:
         self._use(table)
@@ -273,6 +303,8 @@ class Writer:
     def _use(self, table: WriteTable) -> None:
         self.table = table
         self._dynamic = _indices(table.entries[::-1], _STATIC_COUNT + 1)
+        #: The encoded form of each field that is in the static or the dynamic table.
+        self._indexed = _STATIC_INDEXED | _encoded(self._dynamic)
 
     def encode(self, fields: Fields) -> bytes:
         """Encode header fields, which must be latin-1 text, as an HPACK block.
@@ -295,22 +327,21 @@ class Writer:
             parts += [_integer(0x20, 0x1F, limit) for limit in table.updates]
             self._use(WriteTable(table.entries, table.limit, table.room))
         for field in fields:
-            index = self._dynamic.get(field) or _STATIC_INDICES.get(field)
-            if index:
-                parts.append(_INDEXED[index])
+            indexed = self._indexed.get(field)
+            if indexed is not None:
+                parts.append(indexed)
                 continue
             name, value = field
-            index = _STATIC_INDICES.get(name) or self._dynamic.get(name, 0)
-            if name in _ENTERED and self._enter(field):
-                parts.append(_integer(0x40, 0x3F, index))
-            else:
-                parts.append(_NEVER_INDEXED[index])
-            if not index:
-                parts.append(_SHORT_LENGTHS.get(len(name)) or _integer(0, 0x7F, len(name)))
-                parts.append(name)
-            parts.append(_SHORT_LENGTHS.get(len(value)) or _integer(0, 0x7F, len(value)))
+            parts.append(self._begin_entered(field) if name in _ENTERED else _BEGINNINGS[name])
+            parts.append(_LENGTHS[len(value)])
             parts.append(value)
         return parts
+
+    def _begin_entered(self, field: Field) -> str:
+        """Add a field to the table if that has room. Return what precedes the field's value in the block."""
+        name = field[0]
+        index = _STATIC_INDICES.get(name) or self._dynamic.get(name, 0)
+        return _beginning(name, index, is_entered=self._enter(field))
 
     def _enter(self, field: Field) -> bool:
         """Add a field to the table, and return True. Return False if the table has no room for it."""
@@ -342,17 +373,27 @@ def _indices(entries: Fields, first: int) -> dict[Field | str, int]:
     return indices
 
 
+def _encoded(indices: dict[Field | str, int]) -> dict[Field, str]:
+    """Return the encoded form of each whole field among the result of `_indices` (§6.1)."""
+    return {key: _integer(0x80, 0x7F, index) for key, index in indices.items() if isinstance(key, tuple)}
+
+
+def _beginning(name: str, index: int, *, is_entered: bool = False) -> str:
+    """Return what precedes the value of a literal field. `index` is that of an entry with this name, or 0 (§6.2)."""
+    first = _integer(0x40, 0x3F, index) if is_entered else _integer(0x10, 0x0F, index)
+    return first if index else "".join([first, _LENGTHS[len(name)], name])
+
+
 _STATIC_INDICES = _indices(_STATIC, 1)
-_ALL_INDICES = range(1 + _STATIC_COUNT + TABLE_SIZE // _OVERHEAD)
-#: For each index: the encoded field, and the beginning of a field that only has this entry's name.
-_INDEXED = [_integer(0x80, 0x7F, index) for index in _ALL_INDICES]
-_NEVER_INDEXED = [_integer(0x10, 0x0F, index) for index in _ALL_INDICES]
-_SHORT_LENGTHS = {length: _integer(0, 0x7F, length) for length in range(0x7F)}
+_STATIC_INDEXED = _encoded(_STATIC_INDICES)
+_LENGTHS: Memo[int, str] = Memo(partial(_integer, 0, 0x7F), 1024)
+#: By name, for the fields that never enter the dynamic table. So the state of that table does not matter.
+_BEGINNINGS: Memo[str, str] = Memo(lambda name: _beginning(name, _STATIC_INDICES.get(name, 0)), 64)
 
 
 def list_size(fields: Fields) -> int:
     """Return the size of a header list, as SETTINGS_MAX_HEADER_LIST_SIZE counts it (RFC 9113 §6.5.2)."""
-    size = len(fields) * _OVERHEAD
+    size = 0
     for name, value in fields:  # `sum` takes half as long again
         size += len(name) + len(value)
-    return size
+    return size + len(fields) * _OVERHEAD

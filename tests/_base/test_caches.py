@@ -132,3 +132,13 @@ def test_a_child_uses_messages_although_a_thread_was_first_using_a_class(monkeyp
 
     monkeypatch.setattr(compiling, "_compiled", compile_after_pause)
     assert pause.status_of_child(lambda: use(new_class()), lambda: use(new_class())) == 0
+
+
+def test_a_memo_asks_once_and_stays_within_its_limit():
+    asked = []
+    memo = caches.Memo(lambda key: asked.append(key) or -key, 3)
+    assert [memo[key] for key in (1, 2, 1, 3, 2)] == [-1, -2, -1, -3, -2]
+    assert asked == [1, 2, 3]
+    for key in range(10):
+        assert memo[key] == -key
+        assert len(memo) <= 3

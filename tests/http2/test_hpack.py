@@ -148,3 +148,36 @@ def test_a_list_is_as_large_as_it_may_be_and_no_larger() -> None:
     assert len(Reader(ReadTable(), size).decode(block)) == 10
     with pytest.raises(ListTooLarge):
         Reader(ReadTable(), size - 1).decode(block)
+
+
+def test_long_values_that_end_alike_are_told_apart() -> None:
+    writer = Writer(WriteTable())
+    reader = Reader(ReadTable(), LARGEST)
+    for start in ["a", "b", "a", "aa", "", "a"]:
+        fields = (("authorization", start + "t" * 200),)
+        assert reader.decode(writer.encode(fields)) == fields
+
+
+def test_names_of_each_length_are_read_alike_when_they_come_again() -> None:
+    writer = Writer(WriteTable())
+    reader = Reader(ReadTable(), LARGEST)
+    for length in range(300):
+        fields = (("n" * length, "a"), ("n" * length + "m", "b"), ("n" * length, "c"))
+        assert reader.decode(writer.encode(fields)) == fields
+
+
+def test_a_known_name_that_is_cut_off_is_a_fault() -> None:
+    block = Writer(WriteTable()).encode((("x-name", "value"),))
+    reader = Reader(ReadTable(), LARGEST)
+    reader.decode(block)
+    for end in range(1, len(block)):
+        with pytest.raises(HpackFault):
+            reader.decode(block[:end])
+
+
+def test_an_unprintable_name_is_noticed_each_time() -> None:
+    block = Writer(WriteTable()).encode((("x\n", "value"),))
+    reader = Reader(ReadTable(), LARGEST)
+    for _ in range(2):
+        reader.decode(block)
+        assert not reader.is_printable

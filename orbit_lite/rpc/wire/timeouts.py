@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect
 
 from orbit_lite.errors import ParseError, quote
 
@@ -12,8 +13,11 @@ LONGEST = 10 * 365 * 86_400.0
 _PER_SECOND = {"n": 1_000_000_000, "u": 1_000_000, "m": 1_000, "S": 1}
 _SECONDS = {"M": 60.0, "H": 3600.0}
 _MOST_DIGITS = 99_999_999
-#: For each number of digits: the step to which a number is rounded, so that four digits count.
-_STEPS = [10 ** max(0, digits - 4) for digits in range(10)]
+_UNITS = tuple(_PER_SECOND.items())
+#: The lowest numbers with five to nine digits.
+_DECADES = [10**exponent for exponent in range(4, 9)]
+#: For each place among those: the step to which a number is rounded, so that four digits count.
+_STEPS = [10**exponent for exponent in range(6)]
 
 
 def encode_timeout(seconds: float) -> str:
@@ -36,14 +40,15 @@ def round_timeout(seconds: float) -> tuple[str, float, float]:
     """
     if not seconds > 0:
         raise ValueError(f"timeout of {seconds} s: nothing is left to wait for")
-    for unit, per_second in _PER_SECOND.items():
-        if seconds * per_second > _MOST_DIGITS:
+    for unit, per_second in _UNITS:
+        exact = seconds * per_second
+        if exact > _MOST_DIGITS:
             continue
-        count = math.ceil(seconds * per_second)
+        count = math.ceil(exact)
         if count / per_second < seconds:  # float rounding made the product too small
             count += 1
-        step = _STEPS[len(str(count))]
-        count = -(-count // step) * step
+        step = _STEPS[bisect(_DECADES, count)]
+        count += -count % step
         if count <= _MOST_DIGITS:
             return f"{count}{unit}", (count - step) / per_second, count / per_second
     seconds = min(seconds, LONGEST)  # the smaller units cannot exceed it
