@@ -79,23 +79,14 @@ class CallScope:
 
     # ---------------------------------------------------------------- the block
 
-    async def enter(self, call: InterceptedCall, target: Target) -> None:
-        """Begin the span and enter the interceptors. If this raises, the call is over, and `exit` must not follow."""
+    def begin(self, call: InterceptedCall, target: Target) -> None:
+        """Begin the block and the span. `enter_interceptors` follows if there are any, and later `exit`."""
         self.owner = asyncio.current_task()
         if self._tracing is not None:
             self.sample(call, target.endpoint)
-        if not target.interceptors:
-            return
-        self._call = call
-        try:
-            await self._enter_interceptors(call, target.interceptors)
-        except BaseException as error:
-            self._call = None
-            self.note_failed_start(error)
-            raise
 
-    def exit(self, error: BaseException | None) -> Awaitable[bool]:
-        """Exit the interceptors. Return whether one of them suppresses the error."""
+    def exit(self, error: BaseException | None) -> Awaitable[object]:
+        """Exit the interceptors. The result is true if one of them suppresses the error."""
         self.owner = None  # breaks the cycle through a failed task's error
         self._call = None
         return self._exit_interceptors(error)
@@ -122,7 +113,7 @@ class CallScope:
             stream.metadata = self.span.begin_retry(stream.caller.target.endpoint, stream.metadata)
         if self._call is not None and self._reenters(stream):
             try:
-                await self._enter_interceptors(self._call, stream.caller.target.interceptors)
+                await self.enter_interceptors(self._call, stream.caller.target.interceptors)
             except BaseException:
                 stream.end_with(refusal())
                 raise
@@ -163,7 +154,8 @@ class CallScope:
         self._count(Status.CANCELLED if status is None else status)
 
     def note_failed_start(self, error: BaseException) -> None:
-        """End the span of a call whose block has failed to begin, and count the call."""
+        """End the span of a call whose block has failed to begin, and count the call. `exit` must not follow."""
+        self._call = None
         if self.span is not None:
             self.span.end_after(error)
             self.span = None
@@ -181,7 +173,9 @@ class CallScope:
 
     # ---------------------------------------------------------------- the interceptors
 
-    async def _enter_interceptors(self, call: InterceptedCall, interceptors: Sequence[Interceptor]) -> None:
+    async def enter_interceptors(self, call: InterceptedCall, interceptors: Sequence[Interceptor]) -> None:
+        """Enter the interceptors, the first one outermost. If one raises, exit those around it."""
+        self._call = call
         original = self.metadata
         try:
             first = interceptors[0](call)
@@ -201,11 +195,15 @@ class CallScope:
         finally:
             self.metadata = original
 
-    async def _exit_interceptors(self, error: BaseException | None) -> bool:
+    def _exit_interceptors(self, error: BaseException | None) -> Awaitable[object]:
         entered = self._entered
         self._entered = None
         if entered is None:
-            return False
+            return _suppress_nothing()
         if error is None:
-            return bool(await entered.__aexit__(None, None, None))
-        return bool(await entered.__aexit__(type(error), error, error.__traceback__))
+            return entered.__aexit__(None, None, None)
+        return entered.__aexit__(type(error), error, error.__traceback__)
+
+
+async def _suppress_nothing() -> bool:
+    return False
