@@ -17,6 +17,7 @@ import pytest
 from hypothesis import strategies as st
 
 from orbit_lite.codec.descriptors import DescriptorPool
+from tests.helpers.first_calls import first_and_later_calls, only_later_calls  # noqa: F401  # fixtures
 
 pytestmark = pytest.mark.pypy
 

@@ -4,8 +4,9 @@ import pytest
 
 from orbit_lite.cli.generator import protoc
 from tests.cli.generator.packages import install, nullable
+from tests.helpers.first_calls import first_and_later_calls, only_later_calls
 
-__all__ = ["install", "nullable"]  # fixtures
+__all__ = ["first_and_later_calls", "install", "nullable", "only_later_calls"]  # fixtures
 
 
 @pytest.fixture(scope="session")

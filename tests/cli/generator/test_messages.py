@@ -148,6 +148,7 @@ def test_extensions_survive_and_only_proto2_takes_any_bytes_as_text(ours):
         decode(ours.Chain, b"\x4a\x01\xff")
 
 
+@pytest.mark.usefixtures("only_later_calls")
 def test_nested_groups_are_scanned_once(ours, monkeypatch):
     scans, scan = [], wire._skip_group
     monkeypatch.setattr(wire, "_skip_group", lambda *arguments: scans.append(1) or scan(*arguments))
