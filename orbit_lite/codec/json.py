@@ -42,6 +42,9 @@ def to_json(message: betterproto.Message, *, defaults: bool = False, types: Type
 def from_json(cls: type[M], value: Json, *, types: Types = known_class, ignore_unknown: bool = False) -> M:
     """Return the message of class `cls` that the JSON describes. Fields may have their JSON or their .proto names.
 
+    `json.loads` silently keeps the last of two members with one name, so give it an `object_pairs_hook` for untrusted
+    text.
+
     Args:
         types: returns the class for the full name of a message in an Any.
         ignore_unknown: whether to skip fields and enum values that the class lacks.

@@ -406,6 +406,13 @@ def protos(cls: type[_M], *, unknown_fields: bool = False) -> SearchStrategy[_M]
     their own numbers, and well-known types are valid. An Any holds a well-known type, or a generated message from the
     module of `cls`. Extensions whose modules are imported are set in some of the messages.
 
+    Lists and maps have up to three items, a recursive type has up to four further levels, and times have whole
+    microseconds. Hypothesis prints a failing message that has extensions or unknown fields as `Order.FromString(b"…")`,
+    and `to_text(message, unknown_fields=True)` makes it readable.
+
+    To draw a generated enum's members, use `st.sampled_from(Color)` or `st.from_type(Color)`. For an enum from
+    betterproto's plugin, write `st.sampled_from(list(Color))`.
+
     Args:
         unknown_fields: whether to add fields that the class lacks, as a peer with a newer schema does. An Any may then
             also hold a type that this process does not know.

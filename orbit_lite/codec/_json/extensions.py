@@ -1,6 +1,10 @@
 """Find the extensions of a message class, for JSON, the text format and Hypothesis.
 
 A generated class has the extensions whose modules are imported. A class of a DescriptorPool has those of its pool.
+
+If imported extensions share a name or a number, the one whose module is nearest to the message's module wins. Among
+equally near extensions with one name, the last import wins. A number with two names stays an unknown field, with one
+`RuntimeWarning`.
 """
 
 from __future__ import annotations

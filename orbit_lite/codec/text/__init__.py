@@ -37,6 +37,9 @@ def to_text(message: betterproto.Message, *, types: Types = known_class, unknown
 def from_text(cls: type[_M], text: str | bytes, *, types: Types = known_class, ignore_unknown: bool = False) -> _M:
     """Return the message of class `cls` that the text describes.
 
+    The text may have a byte order mark, and lines may end in CRLF. Even with `ignore_unknown`, an Any of an unknown
+    type and the Python name of an enum value are refused.
+
     Args:
         text: the text, or the bytes of a file in UTF-8.
         types: returns the class for the full name of a message in an Any.

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 class OpenCall:
     """One entry of `Server.open_calls()`. Its text is one line. It has no metadata and no message.
 
+    `where` begins with `waits at` for a handler that awaits, `its thread is at` for one in a function with `in_thread`,
+    and `runs at` for one that holds the event loop. It says `no thread is free` while the call waits for a thread. The
+    stack ends where the handler awaits another task. Of a deep stack, it has five frames at each end.
+
     Attributes:
         method: the method's path.
         identity: the caller, if a certificate or a guard has identified it.

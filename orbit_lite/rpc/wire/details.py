@@ -3,6 +3,8 @@
 This module declares the two messages privately, since rpc imports no generated code.
 
 Our callers read a tuple of `StatusDetail`s from an error, and grpclib's a list of messages. `decoded` serves both.
+
+For a class of betterproto's own plugin, a detail's `type_url` has the Python name.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A caller concludes that from three things: the status, the class that `orbit-code` names, and `orbit-executed`. A NO
 also names its method, since a gateway may copy the trailers of its own call into its answer.
+
+A server of 0.14.0 or older gives MAYBE for UNAUTHENTICATED and PERMISSION_DENIED. Its other NOs count.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 betterproto classes go through the library's codec. Other classes convert themselves by `SerializeToString` and
 `FromString`, like those of google.protobuf. The class `bytes` stands for messages of any type that stay encoded: nodes
 use it to forward messages.
+
+A request's class from betterproto's own plugin counts as another type if it has a field that the method's type lacks. A
+stub of that plugin does not know the type of a single request, and cannot check it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 When a call is refused, its actor gets a *retry queue*. All refused and all new calls of that actor wait there, in the
 order in which they came. After a pause, only the first call is tried. Once a call gets through, the others follow.
 Calls of other actors never meet the queue.
+
+No attempt is cut short. Attempts stop sooner if refusals are slow, so that the last one arrives within Orbit-RS's 30 s.
+A call that another node has passed on is not retried.
 """
 
 from __future__ import annotations

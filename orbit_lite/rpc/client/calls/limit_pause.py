@@ -11,6 +11,9 @@ Behind a proxy, a retry may meet the frozen server again. But other retries are 
 the limit helps. So a quick retry ends the pause. Two frozen servers of three can still cause a pause.
 
 During the pause, an attempt gets half of its call's timeout: see `Retries.attempt_limit`.
+
+An attempt that reaches the limit costs a token of a retry budget. Its handler is cancelled, except for a transaction
+message.
 """
 
 from __future__ import annotations

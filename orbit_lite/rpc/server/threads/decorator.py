@@ -37,6 +37,10 @@ def in_thread(method: Callable[..., Any]) -> Callable[..., Any]:
     If a call is cancelled, its interceptors exit only after the method has returned.
 
     Raises TypeError for an `async def`.
+
+    Without the decorator, a `def` that returns a message fails its call, and a generator makes the server raise
+    ConfigurationError. A timeout around the method waits for the thread, unless you await a single reply through
+    `asyncio.shield`. No outer `finally` can stop a generator that waits, so let it check `current_call().is_over`.
     """
     if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
         raise TypeError("in_thread takes a plain `def`: remove `async`, or the decorator")

@@ -1,6 +1,10 @@
 """Apply `stall_timeout` to a response: stop writing when its client has read nothing for that long.
 
 ASGI shows progress only in that `send` returns, and cannot close a socket. The connections of our own port offer both.
+
+On Linux, our port sees progress whenever TCP delivers more, and elsewhere when the socket's buffer has room. A
+connection there is idle once its call has ended, even with an unread response. On Linux, `max_connection_idle` spares a
+client that still reads, and `max_connections` one that has read within 2 s.
 """
 
 from __future__ import annotations
