@@ -103,10 +103,15 @@ WITHOUT_NODE = {
     "ServerConfig": ("Server(config=…)",),
     "Http2Config": ("ServerConfig(http2=…)",),
     "RaftConfig": ("RaftConsensus(config=…)",),
-    "TransportConfig": ("Channel(config=…)", "BlockingChannel(config=…)", "ConnectionPool(config=…)"),
+    "TransportConfig": (
+        "Channel(config=…)",
+        "ConnectionPool(config=…)",
+        "BalancedChannel(config=…)",
+        "BlockingChannel(config=…)",
+    ),
     "RetryConfig": ("ConnectionPool(retry=…)", "BalancedChannel(retry=…)", "BlockingChannel(retry=…)"),
-    "PoolConfig": ("ConnectionPool(pool=…)", "BlockingChannel(pool=…)"),
-    "BreakerConfig": ("ConnectionPool(breaker=…)", "BlockingChannel(breaker=…)"),
+    "PoolConfig": ("ConnectionPool(pool=…)", "BalancedChannel(pool=…)", "BlockingChannel(pool=…)"),
+    "BreakerConfig": ("ConnectionPool(breaker=…)", "BalancedChannel(breaker=…)", "BlockingChannel(breaker=…)"),
 }
 
 
