@@ -81,16 +81,16 @@ together() {
     { "$1" </dev/null >&3 3>&- | "$2" </dev/null 3>&-; } 3>&1
 }
 
-# check TAG: run the session of nox with this tag. Its output grows in build/logs/, and is shown at its end.
+# check NAME: run this session of nox. Its output grows in build/logs/, and is shown at its end.
 check() {
     local outcome=passed log=build/logs/$1.log began=$SECONDS
-    ./scripts/test --error-on-missing-interpreters -t "$1" </dev/null >"$log" 2>&1 || outcome=FAILED
+    ./scripts/test --error-on-missing-interpreters -s "$1" </dev/null >"$log" 2>&1 || outcome=FAILED
     cat "$log"
     echo "== $1 $outcome after $((SECONDS - began)) s"
     [[ $outcome == passed ]]
 }
 
-# checks COUNT TAG...: run all these checks, COUNT at a time. Fail if any fails.
+# checks COUNT NAME...: run all these checks, COUNT at a time. Fail if any fails.
 checks() {
     (($# > 1)) || return 0
     mkdir -p build/logs

@@ -7,7 +7,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import nox
@@ -32,8 +32,38 @@ IN_WORKERS = "pytest -n auto --dist worksteal"
 FEW_EXAMPLES = {"HYPOTHESIS_PROFILE": "quick"}  # the gate has had all examples
 #: The Python that begins the runs which another one must finish.
 FIRST_PYTHON = {"ORBIT_FIRST_PYTHON": shutil.which(f"python{PYTHONS[0]}") or sys.executable}
-#: Ten times PyPy's thresholds: most code of a test ends before compiling it pays.
+#: Ten times PyPy's thresholds: most code of a test ends before compiling it pays. A path after `--` gets PyPy's own.
 LATE_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
+
+#: A part of a check that needs one environment.
+Step = Callable[[nox.Session], None]
+
+
+class Unavailable(Exception):
+    """This machine lacks a program that a step needs. The text says how to get it."""
+
+
+def run_steps(session: nox.Session, *steps: Step) -> None:
+    """Run each step with its own packages and variables, also after a failure. Skip the steps that cannot run here."""
+    variables = dict(session.env)
+    failed, skipped = [], []
+    for number, step in enumerate(steps, 1):
+        if number > 1:
+            session.env.clear()
+            session.env.update(variables)
+            session.virtualenv.create()  # this empties it, since a session with several steps reuses none
+        try:
+            step(session)
+        except CommandFailed as error:
+            failed.append(f"step {number} of {len(steps)} failed: {error.reason}")
+        except Unavailable as reason:
+            skipped.append(f"step {number} of {len(steps)} is skipped: {reason}")
+    if failed:
+        session.error("; ".join(failed + skipped))
+    if len(skipped) == len(steps):
+        session.skip("; ".join(skipped))
+    for text in skipped:
+        session.warn(text)
 
 
 def requirements(packages: str) -> list[str]:
@@ -48,10 +78,12 @@ def names_tests(session: nox.Session) -> bool:
     return bool(session.posargs) and Path(session.posargs[0]).parts[:1] == ("tests",)
 
 
-def run_tests(session: nox.Session, *selections: str, command: str = IN_WORKERS, is_whole: bool = True) -> None:
-    """Run pytest once for each selection, also after a failure. A path after `--` replaces the selections."""
-    is_only_run = names_tests(session) or (is_whole and len(selections) == 1)
-    success = [0] if is_only_run or not session.posargs else [0, NO_TESTS]  # `-k` may choose tests of another run
+def run_tests(session: nox.Session, *selections: str, command: str = IN_WORKERS, is_whole: bool = False) -> None:
+    """Run pytest once for each selection, also after a failure. A path after `--` replaces the selections.
+
+    `is_whole` says that the check runs pytest only this once. Otherwise `-k` may choose tests of another run.
+    """
+    success = [0] if is_whole or names_tests(session) or not session.posargs else [0, NO_TESTS]
     failed = []
     for selection in [""] if names_tests(session) else selections:
         words = [*shlex.split(f"{command} {selection}"), *session.posargs]
@@ -64,17 +96,32 @@ def run_tests(session: nox.Session, *selections: str, command: str = IN_WORKERS,
         except CommandFailed:
             failed.append(shlex.join(words))
     if failed:
-        session.error(f"failed: {'; '.join(failed)}")
+        raise CommandFailed("; ".join(failed))
 
 
 def path_from(session: nox.Session, *command: str, may_skip: bool = False) -> str:
     """Run a script that prints a path, and return that path."""
     done = subprocess.run([sys.executable, *command], capture_output=True, text=True, check=False)
     if done.returncode == UNAVAILABLE and may_skip:
-        session.skip(done.stderr.strip().splitlines()[-1])
+        raise Unavailable(done.stderr.strip().splitlines()[-1])
     if done.returncode:
-        session.error(done.stderr)
+        session.warn(done.stderr)
+        raise CommandFailed(shlex.join(command))
     return done.stdout.strip()
+
+
+def make_environment(session: nox.Session, python: str, name: str) -> str:
+    """Make an empty environment in .nox/NAME for another Python than the session's, and return its interpreter."""
+    has_uv, _, _ = find_uv()
+    session.run(python, "-m", "venv", "--clear", *(["--without-pip"] if has_uv else []), f".nox/{name}", external=True)
+    return str(ROOT / ".nox" / name / "bin/python")
+
+
+def install_for(session: nox.Session, python: str, *packages: str) -> None:
+    """Install into an environment of `make_environment`."""
+    has_uv, uv, _ = find_uv()
+    installer = (uv, "pip", "install", "--python", python) if has_uv else (python, "-m", "pip", "install")
+    session.run(*installer, "-q", *packages, external=True)
 
 
 def make_pypy(session: nox.Session, name: str, *options: str) -> str:
@@ -83,17 +130,16 @@ def make_pypy(session: nox.Session, name: str, *options: str) -> str:
     `options` go to that script.
     """
     pypy = path_from(session, "scripts/pypy.py", *options, may_skip=not os.environ.get("CI"))
-    has_uv, _, _ = find_uv()
-    session.run(pypy, "-m", "venv", "--clear", *(["--without-pip"] if has_uv else []), f".nox/{name}")
-    return str(ROOT / ".nox" / name / "bin/python")
+    return make_environment(session, pypy, name)
 
 
-def run_on_pypy(session: nox.Session, python: str, ours: Sequence[str], *selections: str, jit: str = LATE_JIT) -> None:
+def run_on_pypy(
+    session: nox.Session, python: str, ours: Sequence[str], *selections: str, is_whole: bool = False
+) -> None:
     """Install `ours` and the tools of the tests for `python`, and run pytest once for each selection."""
-    has_uv, uv, _ = find_uv()
-    installer = (uv, "pip", "install", "--python", python) if has_uv else (python, "-m", "pip", "install")
-    session.run(*installer, "-q", *ours, *requirements("test django"))
+    install_for(session, python, *ours, *requirements("test django"))
     session.env.update(FIRST_PYTHON)
+    jit = "default" if names_tests(session) else LATE_JIT
     # One process, so one compiler to warm up. -P: import the installed package. Rewriting assertions would take long.
     command = f"{shlex.quote(python)} --jit {jit} -P -m pytest --assert=plain --showlocals"
-    run_tests(session, *selections, command=command)
+    run_tests(session, *selections, command=command, is_whole=is_whole)

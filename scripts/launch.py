@@ -1,7 +1,7 @@
 """Make the virtual environment of one of the README's commands, and run the command in it, on any system.
 
     python scripts/launch.py demo ARGUMENTS   runs `orbit-lite demo`; --help lists its arguments
-    python scripts/launch.py test ARGUMENTS   runs nox: --list, -s lint, -s tests-3.15 -- tests/rpc
+    python scripts/launch.py test ARGUMENTS   runs nox: --list, -s lint, -s tests -- tests/rpc
     python scripts/launch.py example NAME     only makes the environment of scripts/example
 
 scripts/demo and scripts/test find a Python for this file, and so do demo.cmd and test.cmd on Windows. It installs with

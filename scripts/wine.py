@@ -2,7 +2,7 @@
 """Set up a CPython for Windows that runs under Wine, and print the path of a program that starts it.
 
 Wine is the machine's. The interpreter is conda-forge's build, which micromamba unpacks into .cache/wine-VERSION,
-beside a Wine prefix of its own. Packages belong in python/Lib/site-packages there; `nox -s wine` installs them.
+beside a Wine prefix of its own. Packages belong in python/Lib/site-packages there; `nox -s systems` installs them.
 
 The program joins stderr to stdout. As on Windows, `;` separates the folders of PYTHONPATH.
 

@@ -70,7 +70,7 @@ pytest.register_assert_rewrite(
 )
 
 #: The markers that the sessions of nox give to `--files-with`.
-_SESSION_MARKERS = {"quick", "upgrade", "pypy", "systems", "django"}
+_SESSION_MARKERS = {"quick", "upgrade", "pypy"}
 
 #: Only fuzzing has this limit, although one command line may start other checks beside it.
 _FUZZ_SECONDS = os.environ.get("FUZZ_SECONDS") if _PROFILE == "thorough" else None
@@ -89,6 +89,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="MARKER,...",
         help="save time for -m: import only the test files that name one of these markers, or whose folders do",
     )
+    parser.addoption(
+        "--folders",
+        metavar="FOLDER,...",
+        help="run the tests of these folders below tests/, and those of --repeated-by; `node/.` has no subfolders",
+    )
+    parser.addoption("--repeated-by", metavar="CHECK", help="run the tests marked `repeated(by=CHECK)`")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -111,21 +117,48 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if not config.option.files_with or not collection_path.match("test_*.py"):
-        return None
-    if _named_markers(collection_path).isdisjoint(config.option.files_with.split(",")):
+    option = config.option
+    is_test_file = collection_path.match("test_*.py")
+    if is_test_file and option.files_with and _named_markers(collection_path).isdisjoint(option.files_with.split(",")):
         return True
+    if (option.folders or option.repeated_by) and (is_test_file or collection_path.is_dir()):
+        return collection_path not in _paths_to_enter(option.folders, option.repeated_by) or None
     return None
 
 
 @cache
+def _files_in(folders: str | None) -> frozenset[Path]:
+    """Return the test files that `--folders` chooses."""
+    files: set[Path] = set()
+    for name in folders.split(",") if folders else ():
+        found = set((_TESTS / name).glob("test_*.py" if name.endswith(".") else "**/test_*.py"))
+        if not found:
+            raise pytest.UsageError(f"--folders: tests/{name} has no tests; if it has moved, correct .ci/checks.py")
+        files |= found
+    return frozenset(files)
+
+
+@cache
+def _paths_to_enter(folders: str | None, check: str | None) -> frozenset[Path]:
+    """Return the files that `--folders` and `--repeated-by` need, and the folders above them."""
+    files = set(_files_in(folders))
+    if check:
+        files.update(file for file in _TESTS.rglob("test_*.py") if check in _named_markers(file))
+    return frozenset(path for file in files for path in (file, *file.parents))
+
+
+def _repeating_checks(item: pytest.Item) -> set[str]:
+    return {marker.kwargs["by"] for marker in item.iter_markers("repeated")}
+
+
+@cache
 def _named_markers(path: Path) -> frozenset[str]:
-    """Return the markers that a file names, and the conftest.py of each folder above it."""
+    """Return the markers that a file names, and the conftest.py of each folder above it. `repeated` gives its check."""
     if path == _TESTS or not path.is_relative_to(_TESTS):
         return frozenset()
     file = path / "conftest.py" if path.is_dir() else path
     text = file.read_text(encoding="utf-8") if file.exists() else ""
-    return _named_markers(path.parent).union(re.findall(r"pytest\.mark\.(\w+)", text))
+    return _named_markers(path.parent).union(re.findall(r'pytest\.mark\.(?:repeated\(by=")?(\w+)', text))
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
@@ -140,6 +173,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if {"postgres", "etcd_url"} & set(getattr(item, "fixturenames", ())):
             item.add_marker("server")
         _check_markers_are_named(item)
+    if config.option.folders or config.option.repeated_by:
+        _deselect_others(config, items)
+
+
+def _deselect_others(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep only the tests of `--folders` and `--repeated-by`."""
+    files = _files_in(config.option.folders)
+    chosen, others = [], []
+    for item in items:
+        is_chosen = item.path in files or config.option.repeated_by in _repeating_checks(item)
+        (chosen if is_chosen else others).append(item)
+    config.hook.pytest_deselected(items=others)
+    items[:] = chosen
 
 
 def _check_markers_are_named(item: pytest.Item) -> None:
@@ -148,6 +194,9 @@ def _check_markers_are_named(item: pytest.Item) -> None:
     hidden = markers - _named_markers(item.path)
     if hidden:
         raise pytest.UsageError(f"{item.nodeid}: write `pytest.mark.{min(hidden)}` in its own file, for --files-with")
+    hidden = _repeating_checks(item) - _named_markers(item.path)
+    if hidden:
+        raise pytest.UsageError(f'{item.nodeid}: write `pytest.mark.repeated(by="{min(hidden)}")` in its own file')
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -234,6 +283,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    _files_in(config.option.folders)  # refuse a wrong name before any worker starts
     if config.option.uvloop:
         config.pluginmanager.register(_Uvloop())
     if LEFT_OUT:

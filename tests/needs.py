@@ -30,6 +30,7 @@ django_tasks = pytest.mark.skipif(not _HAS_DJANGO_6, reason="`django.tasks` need
 any_django_tasks = pytest.mark.skipif(
     not _HAS_DJANGO_6 and not any(distributions(name="django-tasks")), reason="it needs Django 6, or django-tasks"
 )
+current_click = pytest.mark.skipif("ORBIT_LOWEST" in os.environ, reason="it needs newer versions of click and rich")
 fast_paths = pytest.mark.skipif(not FAST, reason="the fast paths are off")
 other_stacks = pytest.mark.skipif(not READS_OTHER_THREADS, reason="PyPy does not show the stacks of other threads")
 asyncio_loop = pytest.mark.skipif("config.option.uvloop", reason="it needs Python's resolver or asyncio's own loop")

@@ -83,7 +83,7 @@ jobs:
           python-version: "3.15"
       - run: ./scripts/demo --no-keep
       - run: ./scripts/test
-      - run: ./scripts/test -s tests-3.15 -- --files-with=systems -m systems
+      - run: ./scripts/test -s tests -- --repeated-by=systems
 
   windows:
     runs-on: windows-2025
@@ -100,4 +100,4 @@ jobs:
           python-version: "3.15"
       - run: .\scripts\demo.cmd --no-keep
       - run: .\scripts\test.cmd
-      - run: .\scripts\test.cmd -s tests-3.15 -- --files-with=systems -m systems
+      - run: .\scripts\test.cmd -s tests -- --repeated-by=systems

@@ -1,4 +1,4 @@
-# The documentation as a site: `nox -t docs` builds it into build/site. mkdocs does not allow this file within docs/.
+# The documentation as a site: `nox -s docs` builds it into build/site. mkdocs does not allow this file within docs/.
 site_name: orbit-lite
 docs_dir: ../../docs
 site_dir: ../../build/site

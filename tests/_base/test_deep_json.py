@@ -23,6 +23,8 @@ from orbit_lite.raft import StoreCorrupt
 from tests.helpers.descriptors import class_of
 from tests.helpers.descriptors import field as descriptor_of
 
+pytestmark = [pytest.mark.repeated(by="network"), pytest.mark.repeated(by="plain")]
+
 LEVELS = 100_000
 TEXT = '{"inner":' * LEVELS + "{}" + "}" * LEVELS
 

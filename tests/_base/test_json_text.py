@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from orbit_lite._base.json_text import compact_writer
 from tests import needs
 
-pytestmark = [pytest.mark.pypy, pytest.mark.quick]
+pytestmark = [pytest.mark.pypy, pytest.mark.quick, pytest.mark.repeated(by="network"), pytest.mark.repeated(by="plain")]
 
 
 class Text(str):

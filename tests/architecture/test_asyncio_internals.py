@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
 
 #: Names that only asyncio has. They count wherever they stand, also in strings and as names of methods.

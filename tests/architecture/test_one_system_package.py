@@ -1,6 +1,6 @@
 """Only `orbit_lite/_base/system` asks which system this is, or uses what behaves differently on one.
 
-Names that a system lacks are found by mypy, in the session `types_elsewhere`.
+Names that a system lacks are found by mypy, in the check `systems`.
 """
 
 import ast

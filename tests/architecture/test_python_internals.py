@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "orbit_lite"
 PAGE = ROOT / "docs" / "contributing" / "python-internals.md"

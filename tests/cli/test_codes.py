@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from orbit_lite.cli.codes import CODES
+
+pytestmark = pytest.mark.repeated(by="oldest")
 
 
 def test_each_text_is_whole_sentences() -> None:

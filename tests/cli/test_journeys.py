@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.systems, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.repeated(by="systems"), pytest.mark.slow, pytest.mark.timeout(300)]
 
 PAGE = Path(__file__).parents[2] / "docs/app/transactions.md"
 #: Further options of each node. It stops when its input is closed.

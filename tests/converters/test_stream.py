@@ -20,6 +20,8 @@ from orbit_lite.model import (
 from orbit_lite.testing import strategies
 from orbit_proto.orbit.shared import MessageProto
 
+pytestmark = pytest.mark.repeated(by="pythons")
+
 ACTOR = AddressableReference.of("T", "k")
 texts = st.builds(
     lambda text, count: text * count, st.text(min_size=1, max_size=4), st.sampled_from([1, 31, 125, 17_000])

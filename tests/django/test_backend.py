@@ -7,7 +7,7 @@ import pytest
 from tests import needs
 from tests.django.commands import in_project, outcomes, python, run_checks
 
-pytestmark = [pytest.mark.django, pytest.mark.slow, needs.any_django_tasks]
+pytestmark = [pytest.mark.repeated(by="oldest"), pytest.mark.slow, needs.any_django_tasks]
 
 
 @pytest.mark.pypy
@@ -16,6 +16,7 @@ def test_the_checks_inside_the_project_pass():
     run_checks("checks.py")
 
 
+@pytest.mark.repeated(by="pythons")
 def test_the_command_keeps_tasks_in_a_folder_by_default(serve):
     node = serve()
     result_id = python("-c", "from store.tasks import add; print(add.enqueue(2, 3).id)").strip()
@@ -28,6 +29,7 @@ def test_the_command_keeps_tasks_in_a_folder_by_default(serve):
     assert "no problem" in python("-m", "orbit_lite", "actors", "check", "--actors", "orbit_lite.django:setup")
 
 
+@pytest.mark.repeated(by="pythons")
 def test_it_needs_no_migration():
     code = """
 from django.core.management import call_command
@@ -38,10 +40,12 @@ call_command("dumpdata")
     assert in_project(code).strip() == "[]"
 
 
+@pytest.mark.repeated(by="pythons")
 def test_enqueue_without_a_node_names_the_command(port):
     assert "manage.py orbit_serve" in python("-c", "from store.tasks import add; add.enqueue(2)", status=1)
 
 
+@pytest.mark.repeated(by="pythons")
 def test_the_command_reports_a_wrong_option():
     assert "--data-dir" in python("-m", "django", "orbit_serve", "--data-dri", "data", status=2)
     assert not Path("tasks.orbit").exists()

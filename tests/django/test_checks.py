@@ -8,7 +8,13 @@ import pytest
 from tests import needs
 from tests.django.commands import in_project, outcomes, python, text_of
 
-pytestmark = [pytest.mark.django, pytest.mark.slow, pytest.mark.timeout(400), needs.any_django_tasks]
+pytestmark = [
+    pytest.mark.repeated(by="oldest"),
+    pytest.mark.slow,
+    pytest.mark.timeout(400),
+    needs.any_django_tasks,
+    pytest.mark.repeated(by="pythons"),
+]
 
 SETTINGS = """
 from store.settings import *

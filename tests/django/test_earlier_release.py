@@ -9,7 +9,13 @@ from releases import NoHistory, unpack
 from tests import needs
 from tests.django.commands import in_project, outcomes, python, text_of, wait_until
 
-pytestmark = [pytest.mark.django, pytest.mark.upgrade, pytest.mark.slow, pytest.mark.timeout(400), needs.django_tasks]
+pytestmark = [
+    pytest.mark.upgrade,
+    pytest.mark.slow,
+    pytest.mark.timeout(400),
+    needs.django_tasks,
+    pytest.mark.repeated(by="variants"),
+]
 
 SETTINGS = """
 from store.settings import *

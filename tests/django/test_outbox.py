@@ -14,7 +14,7 @@ DATABASES = [
 ]
 
 
-@pytest.mark.django
+@pytest.mark.repeated(by="oldest")
 @pytest.mark.parametrize("outbox", DATABASES, indirect=True)
 def test_the_checks_inside_the_project_pass(outbox, port):
     run_checks("outbox_checks.py")

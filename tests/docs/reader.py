@@ -347,7 +347,7 @@ def _pip(words: Sequence[str]) -> list[str]:
     groups = [group for option, group in pairwise(words) if option == "--group"]
     assert set(groups) <= project["dependency-groups"].keys()
     for word in words[2:]:
-        if word.startswith("$(python "):  # `nox -s network_wheel` builds and installs that wheel
+        if word.startswith("$(python "):  # `nox -s wheel` builds and installs that wheel
             assert (ROOT / word.split()[1].removeprefix("orbit-lite/")).is_file()
         elif not word.startswith("-") and word not in groups:
             path, _, extras = word.rstrip("]").partition("[")

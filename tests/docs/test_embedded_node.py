@@ -13,6 +13,8 @@ import pytest
 
 from tests import needs
 
+pytestmark = pytest.mark.repeated(by="docs")
+
 httpx = pytest.importorskip("httpx2")
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -51,7 +51,7 @@ from tests import needs
 from tests.docs.pages import _BLOCK, DESCRIPTOR_SETS, PAGES, ROOT, follow
 
 MARKS = {
-    "django-tasks.md": [pytest.mark.django, needs.django_tasks],
+    "django-tasks.md": [pytest.mark.repeated(by="oldest"), needs.django_tasks],
     "plugin.md": [pytest.mark.pypy, needs.unix_sockets],
 }
 

@@ -8,6 +8,9 @@ import pytest
 import python_reference
 
 import reference
+from tests import needs
+
+pytestmark = needs.current_click
 
 
 @pytest.mark.parametrize("name", reference.PAGES)

@@ -59,7 +59,7 @@ def generate_packages(page):
 
 
 def assert_accepted(checker):
-    pytest.importorskip(checker[0], reason="`nox -t exhaustive` has the type checkers, and runs this")
+    pytest.importorskip(checker[0], reason="`nox -s exhaustive` has the type checkers, and runs this")
     command = [sys.executable, "-m", *checker, *sorted(Path().glob("*.py"))]
     outcome = subprocess.run(command, stdout=subprocess.PIPE, text=True)
     assert outcome.returncode == 0, outcome.stdout

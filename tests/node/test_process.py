@@ -12,6 +12,8 @@ import pytest
 from orbit_lite.node.process import process_samples, shard_count
 from tests import needs
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 
 def test_a_process_tells_versions_cpu_time_and_memory() -> None:
     found: dict[str, Any] = {sample.name: sample.value for sample in process_samples()}

@@ -2,7 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from orbit_lite import OrbitClient, OrbitNode, actor
+
+pytestmark = [pytest.mark.repeated(by="variants"), pytest.mark.repeated(by="oldest")]
 
 
 async def test_each_method_and_hook_has_a_task_that_ends_with_it():

@@ -1,4 +1,4 @@
-"""A whole node and its client under uvloop. `nox -t uvloop` runs the other tests that way."""
+"""A whole node and its client under uvloop. `nox -s variants` runs the other tests that way."""
 
 import asyncio
 import signal

@@ -45,7 +45,7 @@ from orbit_lite.storage import MemoryLogStore
 from tests.helpers.machines import Ledger
 from tests.helpers.raft import FAST_CONFIG
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time")]
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time"), pytest.mark.repeated(by="pythons")]
 
 
 class PlainTransport:

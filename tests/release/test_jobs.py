@@ -85,7 +85,7 @@ async def test_a_replica_and_its_client_keep_their_secrets(files, database_url):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
-@pytest.mark.django
+@pytest.mark.repeated(by="oldest")
 @needs.django_tasks
 def test_djangos_tasks_go_on_and_keep_their_results(files):
     program = "import asyncio, releases.website; asyncio.run(releases.website.finish())"

@@ -114,6 +114,7 @@ def test_an_actor_uses_the_libraries_and_keeps_its_state(commit, start, effects)
 
 
 @pytest.mark.parametrize("commit", versions(RELEASES[2:]))
+@pytest.mark.repeated(by="oldest")
 def test_open_runs_whose_steps_use_the_libraries_finish_with_each_effect_once(commit, start, effects):
     results = {way: receipts([way], 3) for way in WAYS}
     results["lazy_client"] = receipts(["rent", "power"], 3)

@@ -33,7 +33,7 @@ def test_the_recording_has_a_row_in_each_state(files):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("files", last_in_gate(COMMITS), indirect=True)
-@pytest.mark.django
+@pytest.mark.repeated(by="oldest")
 @needs.any_django_tasks
 def test_rows_and_running_tasks_go_on_once(files):
     program = "import asyncio, releases.outbox; asyncio.run(releases.outbox.finish())"

@@ -1,4 +1,4 @@
-"""Clusters of the last release are upgraded node by node under load, and rolled back: `nox -t upgrade`.
+"""Clusters of the last release are upgraded node by node under load, and rolled back: `nox -s upgrade`.
 
 Nodes and clients are processes. The released ones run the code from git's history.
 """

@@ -15,6 +15,8 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_lite.rpc import Channel, Server
 
+pytestmark = pytest.mark.repeated(by="variants")
+
 PATH = "/test.Stream/Call"
 SHAPE = Cardinality.STREAM_STREAM
 #: Rows of messages between two computations, by their sizes. The large ones do not fit into the system's buffer.

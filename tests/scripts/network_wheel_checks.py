@@ -1,4 +1,4 @@
-"""Checks an environment that has only the wheel of the network layer. `nox -s network_wheel` runs this program."""
+"""Checks an environment that has only the wheel of the network layer. `nox -s wheel` runs this program."""
 
 import importlib
 import inspect

@@ -1,4 +1,4 @@
-"""The wheel of the network layer, as a file. The sessions `network_wheel` and `network` install it."""
+"""The wheel of the network layer, as a file. The checks `wheel` and `network` install it."""
 
 import ast
 import shutil

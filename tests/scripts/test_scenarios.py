@@ -9,7 +9,7 @@ import pytest
 from benchmarks.command import SCENARIOS
 from benchmarks.processes import ROOT
 
-pytestmark = [pytest.mark.bench, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.bench, pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.repeated(by="exhaustive")]
 
 #: What a scenario needs in order to measure anything.
 OPTIONS = {"transport": ["--against", sys.executable]}

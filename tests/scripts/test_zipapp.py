@@ -26,6 +26,7 @@ class Greeter:
 pytestmark = [
     pytest.mark.skipif(not PROGRAM, reason="ORBIT_ZIPAPP names no program to test: `nox -s package` does"),
     pytest.mark.timeout(300),
+    pytest.mark.repeated(by="package"),
 ]
 
 

@@ -21,6 +21,8 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite.rpc import ConnectionPool, PoolConfig, Server, ServerConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 
+pytestmark = pytest.mark.repeated(by="soak")
+
 PATH = "/test.Echo/Call"
 ROTATIONS = int(os.environ.get("ROTATIONS", "100"))
 

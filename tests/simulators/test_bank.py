@@ -38,7 +38,7 @@ def test_one_seed_is_one_run() -> None:
 
 
 def test_replies_that_do_not_wait_for_the_log_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each rule is taken out once by `nox -t mutation`; this one shows that the checks bite at all."""
+    """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
 
     async def let_go(*_: Any) -> None:
         """Do not wait."""

@@ -1,4 +1,4 @@
-"""The directory on etcd under random faults, and in a fleet. `nox -t simulate` runs more seeds, and 1,000 nodes."""
+"""The directory on etcd under random faults, and in a fleet. `nox -s simulate` runs more seeds, and 1,000 nodes."""
 
 from __future__ import annotations
 

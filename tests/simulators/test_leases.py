@@ -1,4 +1,4 @@
-"""Failovers under random faults. `nox -t simulate` runs 20,000 seeds."""
+"""Failovers under random faults. `nox -s simulate` runs 20,000 seeds."""
 
 from __future__ import annotations
 

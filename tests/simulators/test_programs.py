@@ -55,7 +55,7 @@ def test_one_seed_is_one_run():
 
 @pytest.mark.slow
 def test_a_broken_rule_shrinks_to_the_programs_that_break_it(monkeypatch):
-    """Each rule is taken out once by `nox -t mutation`; this one shows that the checks bite at all."""
+    """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
 
     async def let_go(*_):
         """Do not wait for the log."""

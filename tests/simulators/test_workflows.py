@@ -62,7 +62,7 @@ def test_one_seed_is_one_run():
 
 
 def test_a_key_that_changes_is_noticed(monkeypatch):
-    """Each rule is taken out once by `nox -t mutation`; this one shows that the checks bite at all."""
+    """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
     usual = Ledger.name_of
     monkeypatch.setattr(
         Ledger, "name_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)

@@ -9,7 +9,7 @@ from orbit_lite.errors import IoError
 from orbit_lite.testing import ports
 from orbit_lite.testing.ports import HOST, Reservation, reserve
 
-pytestmark = pytest.mark.systems
+pytestmark = pytest.mark.repeated(by="systems")
 
 
 def test_a_server_that_shares_its_address_with_nobody_can_listen():

@@ -41,6 +41,8 @@ from orbit_proto.grpc.health.v1 import HealthListResponse
 from orbit_proto.orbit.shared import KeyProto, MessageContentProto, NodeInfoProto
 from orbit_proto.orbit.transactions import TransactionVoteProto, VoteMessage
 
+pytestmark = pytest.mark.repeated(by="network")
+
 
 def assert_draws(strategy, condition):
     """Search with a seed of its own, so that the run's seed has no say."""

@@ -14,6 +14,8 @@ from orbit_lite import ActorContext, IdempotencyKeyReused, actor, read_only
 from orbit_lite.testing import threads, virtual_time
 from orbit_lite.testing.clock import Deadlock
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 
 @dataclass
 class Count:

@@ -17,6 +17,8 @@ from orbit_lite.model import Prepare, TransactionId, TransactionOperation
 from orbit_lite.rpc import Channel, Deadline, deadline_scope
 from orbit_lite.services import AdminClient, GrpcTransactionMessageSender
 
+pytestmark = pytest.mark.repeated(by="variants")
+
 
 @dataclass
 class Count:

@@ -76,12 +76,14 @@ def test_servers_can_be_imported_without_mmap():
     assert subprocess.call([sys.executable, "-c", program]) == 0
 
 
-@pytest.mark.skipif("ORBIT_FROZEN" not in os.environ, reason="`nox -s frozen` builds the program")
+@pytest.mark.skipif("ORBIT_FROZEN" not in os.environ, reason="`nox -s package` builds the program")
+@pytest.mark.repeated(by="package")
 async def test_the_parts_work_when_pyinstaller_has_frozen_them(tmp_path):
     await check_column([os.environ["ORBIT_FROZEN"]], "a Python to start", tmp_path)
 
 
 @pytest.mark.slow
+@pytest.mark.repeated(by="package")
 def test_the_hook_for_pyinstaller_has_the_files_and_the_modules_that_load_by_name():
     pytest.importorskip("PyInstaller")
     points = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["entry-points"]

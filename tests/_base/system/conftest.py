@@ -2,4 +2,4 @@
 
 import pytest
 
-pytestmark = pytest.mark.systems
+pytestmark = pytest.mark.repeated(by="systems")

@@ -24,7 +24,7 @@ from orbit_lite.testing import strategies
 from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
 from tests import needs
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="pythons")]
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]))
 

@@ -129,7 +129,7 @@ async def until_waiting(run):
 
 @pytest.mark.slow
 @pytest.mark.pypy
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 async def test_one_worker_runs_functions_of_all_kinds(node):
     worker = await step(node, os.getpid)
     assert worker != os.getpid()
@@ -141,7 +141,7 @@ async def test_one_worker_runs_functions_of_all_kinds(node):
 
 
 @pytest.mark.pypy
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 async def test_exceptions_and_log_lines_arrive_as_from_a_thread(node, caplog):
     error = await step(node, functions.charge)
     assert (type(error), str(error), error.code, type(error.__cause__)) == (Declined, "visa was declined", 51, KeyError)
@@ -170,7 +170,7 @@ async def test_the_lines_of_forked_children_arrive_whole_before_the_result(node,
     assert lines == [letter * 100_000 for letter in "abcdef"]
 
 
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 async def test_a_line_after_the_last_call_arrives(tmp_path, caplog):
     async with node_with() as node:
         await step(node, functions.log_afterwards, tmp_path / "gate")
@@ -207,7 +207,7 @@ async def test_a_worker_is_replaced_when_it_has_done_its_share(node, monkeypatch
 
 
 @pytest.mark.slow
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 async def test_a_crash_is_retried_with_the_same_key(node, tmp_path, caplog):
     key = await step(node, functions.key_after_crash, tmp_path / "key", retries=1, backoff=0)
     assert key == (tmp_path / "key").read_text(encoding="ascii")
@@ -235,7 +235,7 @@ async def test_a_crash_names_its_signal_and_spares_the_neighbour(tmp_path):
 
 
 @pytest.mark.pypy
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 async def test_a_cancellation_ends_the_worker_with_its_child(node, listener):
     run = await launch(node, functions.hang_with_child, listener.getsockname()[1])
     connections = await asyncio.to_thread(accept_two, listener)
@@ -315,7 +315,7 @@ asyncio.run(in_subprocess(hang_with_child)(int(sys.argv[1]), keeps_gil=sys.platf
 
 @pytest.mark.slow
 @pytest.mark.pypy
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 def test_a_worker_and_its_child_end_after_kill_9_of_their_parent(listener, pytestconfig):
     command = [sys.executable, "-c", KILLED, str(listener.getsockname()[1])]
     with subprocess.Popen(command, cwd=pytestconfig.rootpath, stdout=subprocess.PIPE) as parent:
@@ -362,7 +362,7 @@ def run_script(folder, text):
 
 
 @pytest.mark.slow
-@pytest.mark.systems
+@pytest.mark.repeated(by="systems")
 def test_a_worker_imports_the_script_outside_of_the_time_limit(tmp_path):
     done = run_script(tmp_path, SCRIPT + "if __name__ == '__main__': asyncio.run(main())")
     assert done.stdout.split() == ["printed", "Sum(value=2)"], done.stderr

@@ -17,7 +17,7 @@ import orbit_lite
 import orbit_proto
 from orbit_lite import OrbitNode, actor, step_key, workflow
 
-pytestmark = pytest.mark.pypy
+pytestmark = [pytest.mark.pypy, pytest.mark.repeated(by="variants")]
 
 DAY = 86_400
 seen = {}

@@ -12,7 +12,12 @@ import pytest
 from orbit_lite import InvocationFailed, SerializationError, step_key
 from orbit_lite.testing import virtual_time
 
-pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
+pytestmark = [
+    pytest.mark.real_loop,
+    pytest.mark.quick,
+    pytest.mark.repeated(by="plain"),
+    pytest.mark.repeated(by="variants"),
+]
 
 
 @virtual_time

@@ -22,7 +22,7 @@ from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.rpc import Channel, Server
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="isolated")]
 
 SHOP = """\
 syntax = "proto3";

@@ -21,6 +21,8 @@ from orbit_lite.services.reflection import shipped_descriptors
 from orbit_lite.testing import strategies as orbit
 from orbit_proto.orbit import shared
 
+pytestmark = pytest.mark.repeated(by="isolated")
+
 SCHEMA = Path(__file__).parents[3] / "schema"
 METER = """syntax = "proto3";
 package acme;

@@ -12,6 +12,8 @@ from orbit_lite.codec import DecodeError, EncodeError, decode, decoder_of, encod
 from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.testing.strategies import protos
 
+pytestmark = pytest.mark.repeated(by="isolated")
+
 PROTO2 = r"""syntax = "proto2";
 enum Size { option allow_alias = true; SMALL = 1; LARGE = 2; BIG = 2; }
 enum Bit { OFF = 0; }

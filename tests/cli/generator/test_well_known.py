@@ -15,6 +15,8 @@ from orbit_lite.codec import DecodeError, decode, encode, well_known
 from orbit_lite.codec.well_known import Any, NanoDatetime, Struct, default
 from orbit_lite.rpc import Channel, Server
 
+pytestmark = pytest.mark.repeated(by="isolated")
+
 SCHEMA = """syntax = "proto3";
 package known;
 import "google/protobuf/any.proto";

@@ -1,4 +1,4 @@
-"""The libraries that every change is checked with: `nox -t without_grpcio`."""
+"""The libraries that every change is checked with: `nox -s isolated`."""
 
 from queue import Queue
 

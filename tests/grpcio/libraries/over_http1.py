@@ -1,4 +1,4 @@
-"""Libraries call by gRPC-Web, through servers that speak only HTTP/1.1: `nox -t without_grpcio`.
+"""Libraries call by gRPC-Web, through servers that speak only HTTP/1.1: `nox -s isolated`.
 
 Each library gets a plain host and port, as for native gRPC. Only ORBIT_GRPC_WEB differs.
 """

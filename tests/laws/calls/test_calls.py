@@ -2,7 +2,7 @@
 
 `laws.py` states them. For example, a small call to a healthy server takes at most twenty turns, with its dial.
 docs/reference/channels.md and calls.md have the limits that users meet.
-`nox -t loops` installs the libraries of all loops. The table uses only the network layer, and uvicorn.
+`nox -s isolated` installs the libraries of all loops. The table uses only the network layer, and uvicorn.
 """
 
 import multiprocessing
@@ -22,12 +22,17 @@ from tests.laws.calls.situations import LIBRARIES, SITUATIONS
 
 SHORT = {"made_at_rest", "long_turns", "subclass-after_shutdown"}
 
+
+def marks_of(situation):
+    if situation.partition("-")[0] in LIBRARIES:
+        return [pytest.mark.slow, pytest.mark.repeated(by="isolated")]
+    return [] if situation in SHORT else [pytest.mark.slow]
+
+
 pytestmark = [
     pytest.mark.pypy,
     pytest.mark.parametrize("client", CLIENTS),
-    pytest.mark.parametrize(
-        "situation", [pytest.param(name, marks=[] if name in SHORT else [pytest.mark.slow]) for name in SITUATIONS]
-    ),
+    pytest.mark.parametrize("situation", [pytest.param(name, marks=marks_of(name)) for name in SITUATIONS]),
 ]
 
 

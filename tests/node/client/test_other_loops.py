@@ -1,4 +1,4 @@
-"""Clients survive the event loops of qasync, rloop and trio-asyncio, which `nox -t loops` installs."""
+"""Clients survive the event loops of qasync, rloop and trio-asyncio, which `nox -s isolated` installs."""
 
 import asyncio
 import socket
@@ -14,6 +14,8 @@ from orbit_lite.errors import ConnectError
 from tests.laws.calls.server import ECHO, Service
 from tests.node.client import on_other_loops
 from tests.node.client.bell import Bell
+
+pytestmark = pytest.mark.repeated(by="isolated")
 
 #: rloop leaves sockets of its own unclosed.
 WARNINGS = "-Walways::ResourceWarning", "-Wignore::ResourceWarning:rloop.loop"

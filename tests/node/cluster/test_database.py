@@ -18,6 +18,8 @@ from orbit_lite.node.admin.status.administration import Administration
 from orbit_lite.node.services.transactions.participation import TransactionPeers
 from orbit_lite.testing.postgres import LocalPostgres
 
+pytestmark = pytest.mark.repeated(by="interop")
+
 ALICE = AddressableReference.of("Purse", "alice")
 BOB = AddressableReference.of("Purse", "bob")
 

@@ -40,7 +40,7 @@ from tests.node.cluster.witnesses import Witness, homes, no_cold_start, ready
 
 __all__ = ["no_cold_start"]  # fixtures
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.repeated(by="interop")]
 
 #: For tests that must wait for a lease.
 SHORT = {"lease_duration": 6, "announce_interval": 1}

@@ -18,7 +18,7 @@ import pytest
 from orbit_lite.cli.main import main
 from tests import needs
 
-pytestmark = [pytest.mark.django, pytest.mark.slow, needs.django_tasks, needs.signals]
+pytestmark = [pytest.mark.repeated(by="oldest"), pytest.mark.slow, needs.django_tasks, needs.signals]
 
 PROJECT = {
     "settings.py": """

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from tests.helpers.echo import Served
     from tests.helpers.raw_peer import RawPeer
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="variants"), pytest.mark.repeated(by="pythons")]
 
 Serve = Callable[..., Awaitable["Served"]]
 RawClient = Callable[..., Awaitable["RawPeer"]]

@@ -41,7 +41,7 @@ from orbit_lite.rpc.link.budget import CALL_BYTES
 from orbit_lite.rpc.server.threads import pool
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 
-pytestmark = pytest.mark.pypy
+pytestmark = [pytest.mark.pypy, pytest.mark.repeated(by="variants")]
 
 PATH = "/test.Service/Method"
 UNARY = Cardinality.UNARY_UNARY

@@ -1,4 +1,4 @@
-"""Runs README's three programs of the network layer on GraalPy, inside a Java program. `nox -s graalpy` runs this.
+"""Runs README's three programs of the network layer on GraalPy, inside a Java program. `nox -s network` runs this.
 
 The arguments are a folder with the built host and its libraries, and a folder with the wheel of the network layer.
 """

@@ -1,4 +1,4 @@
-"""The rules that `nox -t mutation` takes out are where its table says."""
+"""The rules that `nox -s mutation` takes out are where its table says."""
 
 from __future__ import annotations
 

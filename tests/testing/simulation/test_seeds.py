@@ -17,7 +17,7 @@ from orbit_lite.testing.simulation.machine import KeyValueMachine, KeyValueWorkl
 
 @pytest.mark.slow
 def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
-    """`nox -t simulate` goes on to seed 20,000."""
+    """`nox -s simulate` goes on to seed 20,000."""
     seen: Counter[str] = Counter()
     for seed in range(40):
         report = run_seed(seed)
@@ -82,7 +82,7 @@ def test_a_history_that_the_checker_gives_up_breaks_no_rule(monkeypatch: pytest.
 
 
 def test_a_majority_that_is_none_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each rule is taken out once by `nox -t mutation`; this one shows that the checks bite at all."""
+    """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
     monkeypatch.setattr(quorum, "reached_by_majority", max)
     assert any(run_seed(seed, 3).rule for seed in range(20))
 

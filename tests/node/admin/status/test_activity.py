@@ -11,6 +11,8 @@ from orbit_lite.node.admin.status.activity import ActivityClient, ActivityServic
 from orbit_lite.node.admin.status.seconds import ActiveMethod, ActiveSecond
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.repeated(by="plain")
+
 TOLD = NodeActivity(
     now=1_000.5,
     seconds=(ActiveSecond(1_000, 1, {250: 3}), ActiveSecond(1_001)),

@@ -10,6 +10,8 @@ import pytest
 from orbit_lite.node.admin.status.recorder import Event, Recorder, merge
 from orbit_lite.telemetry.logs import LastResort
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 
 @pytest.fixture
 def recorder() -> Iterator[Recorder]:

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from orbit_lite.node.admin.status.seconds import KEPT_SECONDS, Activity, percentile
 from orbit_lite.telemetry import CallStats, Sample
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 
 class Node:
     """Calls methods, and lets a second pass."""

@@ -44,6 +44,8 @@ from orbit_lite.telemetry import Sample
 from orbit_lite.testing import strategies
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.repeated(by="plain")
+
 INFO = NodeInfo(NodeId("n1"), "http://127.0.0.1:1", 1, NodeCapabilities(("T",)), NodeStatus.DRAINING)
 PEER = NodeInfo(NodeId("n2"), "http://127.0.0.1:2", 2)
 REPORT = NodeReport(
