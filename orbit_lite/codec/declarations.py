@@ -13,6 +13,7 @@ import dataclasses
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Final
 
 import betterproto.lib.google.protobuf as pb
@@ -45,6 +46,23 @@ _LONGEST_NAME = 1000
 
 #: The most fields in one message. The time to build a dataclass grows with the square of their number.
 _MOST_FIELDS = 4000
+
+
+def _keep_type_hints(*classes: Any) -> None:
+    """Let betterproto evaluate the annotations of these classes once, instead of twice for each field."""
+    for cls in classes:
+        cls._type_hints = classmethod(cache(cls._type_hints.__func__))
+
+
+_keep_type_hints(
+    pb.FileDescriptorProto,
+    pb.FileOptions,
+    pb.DescriptorProto,
+    pb.FieldDescriptorProto,
+    pb.FieldOptions,
+    pb.ServiceDescriptorProto,
+    pb.MethodDescriptorProto,
+)
 
 
 @dataclass(frozen=True, slots=True)

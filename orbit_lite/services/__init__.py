@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from orbit_lite.services.health import GrpcHealthService as GrpcHealthService
     from orbit_lite.services.health import HealthState as HealthState
     from orbit_lite.services.health import HealthWatch as HealthWatch
-    from orbit_lite.services.health import OrbitHealthService as OrbitHealthService
     from orbit_lite.services.health import ServingStatus as ServingStatus
     from orbit_lite.services.health_client import HealthClient as HealthClient
+    from orbit_lite.services.orbit_health import OrbitHealthService as OrbitHealthService
     from orbit_lite.services.raft.admin import RaftAdminClient as RaftAdminClient
     from orbit_lite.services.raft.admin import RaftAdminService as RaftAdminService
     from orbit_lite.services.raft.admin import RaftMemberReport as RaftMemberReport

@@ -11,9 +11,9 @@ Source: grpc/doc/server-reflection.md, grpc/reflection/v1/reflection.proto.
 from __future__ import annotations
 
 import logging
+import pkgutil
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from importlib.resources import files
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import betterproto
 
@@ -54,7 +54,7 @@ def _names_of(service: Servable | str) -> set[str]:
 
 def shipped_descriptors() -> bytes:
     """Return the FileDescriptorSet of everything in orbit_proto."""
-    return files("orbit_proto").joinpath("descriptors.binpb").read_bytes()
+    return cast(bytes, pkgutil.get_data("orbit_proto", "descriptors.binpb"))  # `importlib.resources` is slow to load
 
 
 class _Catalogue:

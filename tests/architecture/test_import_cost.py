@@ -14,6 +14,7 @@ from orbit_lite import codec
 from orbit_lite.actors.wire import calls
 from orbit_lite.cli.demo import bank as demo_bank
 from orbit_lite.node.services.actors import probes
+from orbit_lite.testing.ports import reserve
 from orbit_proto.orbit import lite
 
 NEVER = (
@@ -128,3 +129,45 @@ def test_the_messages_that_a_client_declares_itself_agree_with_the_schema(copy, 
 def test_the_package_of_djangos_migrations_can_be_imported_without_django():
     program = "import sys, orbit_lite.django.migrations; print('django' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "False"
+
+
+#: What only `--workers`, `--reload`, `--http-port`, TLS, or Orbit-RS's protocols need.
+UNUSED_BY_RUN = """
+multiprocessing .cli.runner.workers .rpc.server.workers ._base.runtime.reload
+.cli.runner.metrics .telemetry.exposition .rpc.server.http1 .rpc.server.web uvicorn .security
+orbit_proto.orbit importlib.resources rich
+"""
+
+
+@pytest.mark.slow
+def test_run_loads_only_what_its_options_need_and_nothing_once_it_serves(tmp_path):
+    (tmp_path / "app.py").write_text("""
+import asyncio, gc, signal, sys
+from orbit_lite.rpc import Channel
+from orbit_lite.services import GrpcHealthService
+from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
+from orbit_proto.grpc.reflection.v1 import ServerReflectionRequest, ServerReflectionStub
+async def use(channel):
+    await channel.unary_unary("/grpc.health.v1.Health/Check", b"", bytes)
+    assert gc.isenabled()
+    print("loaded:", *sys.modules)
+    loaded.update(sys.modules)
+    await HealthStub(channel).check(HealthCheckRequest())
+    requests = [ServerReflectionRequest(file_containing_symbol="grpc.health.v1.Health")]
+    (reply,) = [reply async for reply in ServerReflectionStub(channel).server_reflection_info(requests)]
+    assert reply.file_descriptor_response.file_descriptor_proto
+    signal.raise_signal(signal.SIGINT)
+async def services():
+    async with Channel("127.0.0.1", int(sys.argv[-1])) as channel, asyncio.TaskGroup() as tasks:
+        tasks.create_task(use(channel))
+        yield GrpcHealthService()
+    print("late:", *sys.modules.keys() - loaded)
+loaded = set()
+""")
+    with reserve() as reserved:
+        command = [sys.executable, "-m", "orbit_lite", "run", "app:services", "--grpc-port", str(reserved.port)]
+        lines = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60).splitlines()
+    (modules,) = [line.split() for line in lines if line.startswith("loaded:")]
+    loaded = {name.removeprefix("orbit_lite") for name in modules}
+    assert loaded & set(UNUSED_BY_RUN.split()) == set(), "run must import these only for the option that needs them"
+    assert lines[-1] == "late:"

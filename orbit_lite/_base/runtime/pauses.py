@@ -16,7 +16,8 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import Final
 
@@ -38,6 +39,23 @@ def limit_pauses() -> None:
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
     elif sys.implementation.name == "pypy" and CAN_EXEC and _STEP not in os.environ:
         os.execve(sys.executable, own_command(), _SETTINGS | os.environ)  # noqa: S606
+
+
+@contextmanager
+def loading_for_good() -> Iterator[None]:
+    """Spare CPython's collector the modules that the block imports, and all that is older, now and later.
+
+    Use it only before any code of the user's has run, whose garbage would stay for ever.
+    """
+    if sys.implementation.name != "cpython" or not gc.isenabled():
+        yield
+        return
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def compile_early() -> None:

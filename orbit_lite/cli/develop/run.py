@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from orbit_lite._base.runtime.pauses import limit_pauses
+from orbit_lite._base.runtime.pauses import limit_pauses, loading_for_good
 from orbit_lite._base.system.processes import allow_more_files, allow_restarts, usable_cores
 from orbit_lite._base.text import ip_of, is_loopback
 from orbit_lite.cli import _WHOLE_PROGRAM
@@ -171,21 +173,36 @@ def run(
     allow_more_files()
     if reload:
         allow_restarts()
-    from orbit_lite._base.runtime.reload import Reloader
-    from orbit_lite.cli.runner.processes import exiting_on_sigterm, serve_here, serve_in_workers
+    with nullcontext() if _has_launcher() else loading_for_good():
+        from orbit_lite.cli.runner.processes import exiting_on_sigterm
 
+        serve = _way_to_serve(settings, workers, reload=reload, as_json=as_json)
     sys.path.insert(0, str(Path.cwd() if app_dir is None else app_dir.resolve()))
-    on_ready = partial(_tell_ready, settings, as_json=as_json)
     with exiting_on_sigterm():
-        if workers is not None:
-            has_launcher = click.get_current_context().obj is not _WHOLE_PROGRAM
-            serve_in_workers(settings, on_ready, workers, has_launcher=has_launcher)
-        elif reload:
-            reloader = Reloader(partial(print, file=sys.stderr))
-            serve = partial(serve_here, settings, on_ready, reloader)
-            reloader.run(serve, lambda error: Problem.of(error).show(as_json=as_json))
-        else:
-            serve_here(settings, on_ready)
+        serve()
+
+
+def _has_launcher() -> bool:
+    """Return whether a program of the user's has called the command in its own process."""
+    return click.get_current_context().obj is not _WHOLE_PROGRAM
+
+
+def _way_to_serve(settings: Settings, workers: int | None, *, reload: bool, as_json: bool) -> Callable[[], None]:
+    """Return the function that serves. Import only what it needs, and do so before the user's folder hides a module."""
+    from orbit_lite.cli.runner.processes import serve_here
+
+    on_ready = partial(_tell_ready, settings, as_json=as_json)
+    if workers is not None:
+        from orbit_lite.cli.runner.workers import serve_in_workers
+
+        return partial(serve_in_workers, settings, on_ready, workers, has_launcher=_has_launcher())
+    if reload:
+        from orbit_lite._base.runtime.reload import Reloader
+
+        reloader = Reloader(partial(print, file=sys.stderr))
+        serve = partial(serve_here, settings, on_ready, reloader)
+        return partial(reloader.run, serve, lambda error: Problem.of(error).show(as_json=as_json))
+    return partial(serve_here, settings, on_ready)
 
 
 def _socket_path(bind: str) -> str | None:

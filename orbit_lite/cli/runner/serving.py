@@ -21,14 +21,10 @@ from orbit_lite._base.runtime.user_code import is_missing
 from orbit_lite._base.system.listening import create_server
 from orbit_lite.cli.runner.loading import import_names, make_app
 from orbit_lite.cli.runner.logs import NodeLogging
-from orbit_lite.cli.runner.metrics import Metrics, SampleSender
 from orbit_lite.cli.runner.settings import HttpSockets, Settings
-from orbit_lite.errors import AuthenticationError, ConfigurationError
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import Server, ServerApp
-from orbit_lite.rpc.server.http1 import CERTIFICATE
-from orbit_lite.rpc.server.http1.port import HttpPort
 from orbit_lite.rpc.server.routes import Servable
-from orbit_lite.rpc.server.web.responses import answer
 from orbit_lite.services.app.parts import MemberApp, names_of, probe_server, samples_of, with_reflection
 from orbit_lite.services.app.stalls import LoopWatch
 from orbit_lite.services.health import GrpcHealthService, HealthState, ServingStatus
@@ -36,6 +32,7 @@ from orbit_lite.services.reflection import NAMES
 from orbit_lite.telemetry.metrics import Sample
 
 if TYPE_CHECKING:
+    from orbit_lite.rpc.server.http1.port import HttpPort
     from orbit_lite.security import ClusterCredentials
 
 _HEALTH = "grpc.health.v1.Health"
@@ -46,11 +43,6 @@ _LAST_STATUSES = 5.0
 #: Seconds after the drain timeout at which a process is ended by force.
 CLEANUP = 10.0
 _TASK_FAILED = "a background task of the services failed"
-#: The refusal of a call on an HTTP port that serves none, as an error of Connect.
-_ONLY_METRICS = (
-    b'{"code":"permission_denied","message":"beside a Unix socket, this port serves only /metrics. '
-    b'With --insecure, it serves the services to every user of the machine"}'
-)
 
 _log = logging.getLogger("orbit_lite.run")
 
@@ -267,26 +259,17 @@ class Serving:
         of_member: ClusterCredentials | None,
     ) -> None:
         """Open the HTTP port. It refuses the clients that `of_member`, the credentials of a `RaftApp`, refuse."""
+        from orbit_lite.cli.runner.http_application import http_application
+        from orbit_lite.cli.runner.metrics import Metrics, SampleSender
+        from orbit_lite.rpc.server.http1.port import HttpPort
+
         metrics = Metrics(samples, sockets.metrics_ports)
         if sockets.metrics is not None:
             sender = await create_server(partial(SampleSender, samples), sock=sockets.metrics, backlog=100)
             self._cleanup.callback(sender.close)
 
-        async def application(scope: Any, receive: Any, send: Any) -> None:
-            if of_member is not None and (reason := _why_refused(of_member, scope)):
-                start = {"type": "http.response.start", "status": 401, "headers": [(b"content-type", b"text/plain")]}
-                await answer(receive, send, start, reason.encode())
-            elif scope["raw_path"] == b"/metrics" and scope["method"] == "GET":  # one spelling, for a proxy to refuse
-                await metrics.answer(scope, send)
-            elif self._settings.http_serves_calls:
-                await server(scope, receive, send)
-            else:
-                headers = [(b"content-type", b"application/json")]
-                start = {"type": "http.response.start", "status": 403, "headers": headers}
-                await answer(receive, send, start, _ONLY_METRICS)
-
         self._http_port = HttpPort(
-            application,
+            http_application(server if self._settings.http_serves_calls else None, metrics, of_member),
             "--http-port",
             max_connections=server._connections.upkeep.max_connections,
             max_idle=server.config.max_connection_idle or _DAY,
@@ -311,15 +294,6 @@ class Serving:
         cancelled = sum(result.cancelled for result in await draining)
         if cancelled:
             _log.warning("%d calls were cancelled: they outlasted --drain-timeout", cancelled)
-
-
-def _why_refused(credentials: ClusterCredentials, scope: Any) -> str:
-    """Return why the credentials refuse the client of an HTTP request, or "". A handshake checks only the signature."""
-    try:
-        credentials.recognise(scope["state"][CERTIFICATE], is_server=False)
-    except AuthenticationError as error:
-        return error.message
-    return ""
 
 
 def _check_tls_options(settings: Settings, credentials: ClusterCredentials | None) -> None:

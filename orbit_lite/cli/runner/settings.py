@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import socket
-from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 
-@dataclass(frozen=True, kw_only=True)
-class Settings:
+class Settings(NamedTuple):
     """The command's arguments and options, which its `--help` describes.
 
     Attributes:
@@ -34,8 +33,7 @@ class Settings:
     log_format: str
 
 
-@dataclass(frozen=True)
-class HttpSockets:
+class HttpSockets(NamedTuple):
     """The sockets that `--http-port` needs.
 
     Attributes:
