@@ -143,3 +143,14 @@ def test_long_packed_numbers_take_no_call_each(number):
 
     calls(1)
     assert calls(100) == calls(20)
+
+
+def test_the_parts_of_an_entry_may_be_missing_repeated_unknown_or_out_of_order(made):
+    parts = [b"\x0a\x01a", b"\x0a\x01b", b"\x10\x07", b"\x10\xac\x02", b"\x8a\x00\x01c", b"\x90\x00\x08"]
+    unknown = [b"\x18\x01", b"\xf8\x7f\x01"]
+    ours, theirs = made.classes["ByName"], made.theirs("ByName")
+    for chosen in (chosen for count in range(4) for chosen in itertools.permutations(parts + unknown, count)):
+        known = b"".join(part for part in chosen if part in parts)  # for google.protobuf, others make it all unknown
+        entry = b"".join(chosen)
+        expected = dict(theirs.FromString(b"\x0a" + varint(len(known)) + known).int32)
+        assert decode(ours, b"\x0a" + varint(len(entry)) + entry).int32 == expected, entry
