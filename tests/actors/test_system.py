@@ -41,6 +41,7 @@ from orbit_lite.model import (
     NodeId,
 )
 from orbit_lite.telemetry.metrics import OTHER_METHOD
+from tests.helpers.waiting import settle
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -130,11 +131,6 @@ class Plain:
 def fresh_counter() -> None:
     Counter.ended = []
     Counter.an_end = asyncio.Event()
-
-
-async def settle() -> None:
-    for _ in range(20):
-        await asyncio.sleep(0)
 
 
 def request(

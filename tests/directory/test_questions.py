@@ -9,6 +9,7 @@ import pytest
 from orbit_lite._base.background import create_task
 from orbit_lite.directory.questions import Questions
 from orbit_lite.errors import DrainingError, NodeNotFound
+from tests.helpers.waiting import settle
 
 
 class Oracle:
@@ -32,16 +33,11 @@ class Oracle:
         return f"{key}!"
 
 
-async def settle() -> None:
-    for _ in range(5):
-        await asyncio.sleep(0)
-
-
 async def test_callers_share_one_question_and_nothing_is_remembered() -> None:
     oracle = Oracle()
     questions = Questions(oracle.find)
     waiting = [asyncio.create_task(questions.ask(key)) for key in ("a", "b", "a", "a")]
-    await settle()
+    await settle(5)
     assert oracle.asked == ["a", "b"]
     oracle.speaks.set()
     assert [await caller for caller in waiting] == ["a!", "b!", "a!", "a!"]
@@ -54,7 +50,7 @@ async def test_all_callers_hear_of_a_failure() -> None:
     oracle.error = NodeNotFound("a")
     questions = Questions(oracle.find)
     waiting = [asyncio.create_task(questions.ask("a")) for _ in range(2)]
-    await settle()
+    await settle(5)
     oracle.speaks.set()
     for caller in waiting:
         with pytest.raises(NodeNotFound):
@@ -65,13 +61,13 @@ async def test_a_question_ends_with_the_last_caller_that_waits_for_it() -> None:
     oracle = Oracle()
     questions = Questions(oracle.find)
     first, second = (asyncio.create_task(questions.ask("a")) for _ in range(2))
-    await settle()
+    await settle(5)
     first.cancel()
-    await settle()
+    await settle(5)
     assert oracle.cancelled == []
     second.cancel()
     late = create_task(questions.ask("a"))
-    await settle()
+    await settle(5)
     assert oracle.cancelled == ["a"]
     oracle.speaks.set()
     assert await late == "a!"
@@ -81,7 +77,7 @@ async def test_close_leaves_no_task_behind() -> None:
     oracle = Oracle()
     questions = Questions(oracle.find)
     waiting = asyncio.create_task(questions.ask("a"))
-    await settle()
+    await settle(5)
     await questions.close()
     with pytest.raises(DrainingError):
         await waiting

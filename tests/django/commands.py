@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 CHECKS = Path(__file__).with_name("store")
@@ -36,8 +35,3 @@ for result_id in sys.argv[1:]:
 
 def text_of(file):
     return Path(file).read_text(encoding="utf-8") if Path(file).exists() else ""
-
-
-def wait_until(condition):
-    while not condition():
-        time.sleep(0.02)

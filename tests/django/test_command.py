@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from tests import needs
-from tests.django.commands import in_project, outcomes, text_of, wait_until
+from tests.django.commands import in_project, outcomes, text_of
+from tests.helpers.waiting import block_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs.any_django_tasks]
 
@@ -59,7 +60,7 @@ def test_reload_waits_after_a_typo_in_any_file(only_jobs, serve):
         correct = text_of(file)
         seen = len(text_of("node.log"))
         write(file, f"{correct}def (")
-        wait_until(lambda seen=seen: WAITS in text_of("node.log")[seen:] or node.poll() is not None)
+        block_until(lambda seen=seen: WAITS in text_of("node.log")[seen:] or node.poll() is not None)
         assert "SyntaxError" in text_of("node.log")[seen:]
         write(file, correct)
         assert b"ready" in node.stdout.readline()
@@ -74,5 +75,5 @@ def test_a_line_is_logged_once_and_the_query_log_does_not_grow(serve, monkeypatc
     ids = in_project("from store.tasks import *; print(*(count_queries.enqueue().id for _ in range(20)))").split()
     assert set(outcomes(*ids)) == {f"count_queries [] {int(debug)}"}
     outcomes(in_project("from store.tasks import warn; print(warn.enqueue().id)").strip())
-    wait_until(lambda: "the last line" in text_of("node.log"))
+    block_until(lambda: "the last line" in text_of("node.log"))
     assert text_of("node.log").count("a line of Django") == 1

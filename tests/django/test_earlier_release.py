@@ -7,7 +7,8 @@ import pytest
 
 from releases import NoHistory, unpack
 from tests import needs
-from tests.django.commands import in_project, outcomes, python, text_of, wait_until
+from tests.django.commands import in_project, outcomes, python, text_of
+from tests.helpers.waiting import block_until
 
 pytestmark = [
     pytest.mark.upgrade,
@@ -58,7 +59,7 @@ def test_its_ended_running_and_queued_tasks_have_their_results(serve, monkeypatc
         assert python("-c", "import orbit_lite; print(orbit_lite.__version__)").startswith("0.5.0")
         node = serve()
         ids = in_project(ENQUEUE).split()
-    wait_until(lambda: sorted(text_of("notes").split()) == ["coroutine", "ended", "plain"])
+    block_until(lambda: sorted(text_of("notes").split()) == ["coroutine", "ended", "plain"])
     node.kill()
     node.wait()
 

@@ -3,7 +3,8 @@
 import pytest
 
 from tests import needs
-from tests.django.commands import in_project, outcomes, python, run_checks, text_of, wait_until
+from tests.django.commands import in_project, outcomes, python, run_checks, text_of
+from tests.helpers.waiting import block_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs.any_django_tasks]
 
@@ -34,12 +35,12 @@ with transaction.atomic("outbox"):
     for (node_port, node), numbers in zip(nodes.items(), (range(300), range(300, 600)), strict=True):
         before = text_of("notes")
         ids = in_project(code, *map(str, numbers)).split()
-        wait_until(lambda before=before: text_of("notes") != before)
+        block_until(lambda before=before: text_of("notes") != before)
         node.kill()
         node.wait()
         serve(*options, port=node_port)
         # The tasks end before the next kill: a node without a disk cannot clear a call that two kills have interrupted.
-        wait_until(lambda count=numbers.stop: len(set(text_of("notes").split())) == count)
+        block_until(lambda count=numbers.stop: len(set(text_of("notes").split())) == count)
         assert outcomes(*ids) == [f"note [{number}] None" for number in numbers]
     assert len(text_of("notes").split()) <= 600 + 2 * 8  # a kill repeats the tasks that hold the queue's slots
     assert "outside this node's cluster" not in text_of("node.log")

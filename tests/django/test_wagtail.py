@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.django.commands import python, text_of, wait_until
+from tests.django.commands import python, text_of
+from tests.helpers.waiting import block_until
 
 pytestmark = [
     pytest.mark.slow,
@@ -44,7 +45,7 @@ def test_search_finds_each_page_although_the_node_is_killed(postgres, serve, mon
                 seen = len(text_of("node.log"))
                 assert ask(edit) == "302"
                 if number == 1:
-                    wait_until(lambda seen=seen: "state=RUNNING" in text_of("node.log")[seen:])
+                    block_until(lambda seen=seen: "state=RUNNING" in text_of("node.log")[seen:])
                     node.kill()
                     node.wait()
                 elif number == 3:

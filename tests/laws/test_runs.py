@@ -18,6 +18,7 @@ from orbit_lite import (
     retryable,
     workflow,
 )
+from tests.helpers.waiting import until
 
 
 @pytest.fixture(params=["raft", pytest.param("postgres", marks=pytest.mark.slow)])
@@ -34,11 +35,6 @@ def make_node(request, tmp_path, reserve_port):
         return OrbitNode(node_id=f"node-{number}", port=ports[number], actors=actors, **store, **options)
 
     return make
-
-
-async def until(condition):
-    while not await condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.05)
 
 
 async def until_acquainted(*nodes):

@@ -34,6 +34,7 @@ from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 from orbit_proto.orbit.lite import GetStatusRequest, NodeAdminStub
+from tests.helpers.waiting import until
 
 signs = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
@@ -227,8 +228,7 @@ async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNo
             name = "orbit_pool_reserved_connections"
             return [sample.labels["endpoint"] for sample in founder.samples() if sample.name == name]
 
-        while not lanes():  # noqa: ASYNC110  (a new connection is no event)
-            await asyncio.sleep(0.01)
+        await until(lanes)
         assert lanes() == [stolen.url.replace("http:", "https:")]
         async with ConnectionPool(ssl=shown) as pool:
             assert await EnrolmentClient(pool.channel(founder.url)).revoke("stolen") == 1

@@ -16,14 +16,9 @@ from orbit_lite.node.admin.status.reports import NodeReport
 from orbit_lite.node.local import NodeState
 from orbit_lite.node.releases import ReleaseCheck, problem_with
 from orbit_lite.rpc import Server
+from tests.helpers.waiting import until
 
 ADVICE = "stop all nodes, upgrade them all"
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ import pytest
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.model import Json, NodeId
 from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
+from tests.helpers.waiting import until
 
 KEYS = [f"k{number}" for number in range(8)]
 
@@ -40,10 +41,13 @@ async def started(number: int, ports: list[int], shards: int) -> OrbitNode:
 
 
 async def settled(nodes: list[OrbitNode]) -> None:
-    while any(  # noqa: ASYNC110  # what a node has heard is no event of it
-        len(node.directory.hosts_of("Teller")) != len(nodes) for node in nodes
-    ):
-        await asyncio.sleep(0.01)
+    await until(
+        lambda: (
+            not any(  # what a node has heard is no event of it
+                len(node.directory.hosts_of("Teller")) != len(nodes) for node in nodes
+            )
+        )
+    )
 
 
 @pytest.mark.slow

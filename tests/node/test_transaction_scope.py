@@ -12,6 +12,7 @@ from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, T
 from orbit_lite.actors.transactions import locks
 from orbit_lite.actors.turns.scope import current_scope
 from orbit_lite.errors import Executed, ParseError
+from tests.helpers.waiting import settle
 
 
 @dataclass
@@ -250,8 +251,7 @@ async def test_a_transaction_that_is_cancelled_at_any_await_frees_its_actors(ban
 
     for rounds in itertools.count():
         task = asyncio.create_task(bank.transact(function, id=uuid4() if id else None))
-        for _ in range(rounds):
-            await asyncio.sleep(0)
+        await settle(rounds)
         has_ended = not task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         alice, bob = await bank.transact(bank.balances, "alice", "bob", timeout=20)

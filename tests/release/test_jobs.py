@@ -1,6 +1,5 @@
 """The jobs, Django's tasks and the shared secret that a release has left go on in this version."""
 
-import asyncio
 import subprocess
 import sys
 
@@ -12,6 +11,7 @@ from releases.bank import Account
 from releases.chores import Household, jobs, mend, phone, sweep, wash
 from releases.writing import command
 from tests import needs
+from tests.helpers.waiting import until
 from tests.release.dumps import load_dump
 from tests.release.gating import last_in_gate
 
@@ -36,9 +36,7 @@ async def check_jobs(node):
     assert await mend.get_run("failed").status() == "failed"
     await mend.get_run("failed").retry()
     assert await mend.get_run("failed").result(60) == "tap:new"
-    async with asyncio.timeout(60):
-        while "new year" not in runs.outside.effects:  # noqa: ASYNC110  # `get_run` finds no run of a schedule
-            await asyncio.sleep(0.05)
+    await until(lambda: "new year" in runs.outside.effects)  # `get_run` finds no run of a schedule
     assert sorted(runs.outside.effects) == ["cup", "new year", "pan", "plate", "plumber", "tap", "yard with rake"]
 
 

@@ -16,6 +16,7 @@ from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, Time
 from orbit_lite.model import Prepare, TransactionId, TransactionOperation
 from orbit_lite.rpc import Channel, Deadline, deadline_scope
 from orbit_lite.services import AdminClient, GrpcTransactionMessageSender
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.repeated(by="variants")
 
@@ -124,8 +125,7 @@ async def test_an_actor_here_one_of_another_cluster_and_a_database_commit_togeth
     await shop.node.two_phase.commit(order(5))
     assert await shop.node.actor("Account", "alice").invoke("credit", 0) == 95
     assert await shop.warehouse.actor("Stock", "tea").invoke("add", 0) == 9
-    while shop.node.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
-        await asyncio.sleep(0.01)
+    await until(lambda: not shop.node.two_phase.machine.begun)  # the participants finish in the background
     assert shop.journal.rows == ["alice bought tea for 5"]
 
 
@@ -136,8 +136,7 @@ async def test_a_commit_reaches_its_participants_after_the_deadline_of_the_call_
     await asyncio.sleep(0.35)
     shop.journal.is_open.set()
     await commit
-    while shop.node.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
-        await asyncio.sleep(0.01)
+    await until(lambda: not shop.node.two_phase.machine.begun)  # the participants finish in the background
     assert "did not take COMMITTING" not in caplog.text
     assert await shop.warehouse.actor("Stock", "tea").invoke("add", 0) == 9
 
@@ -167,8 +166,7 @@ async def test_a_transaction_of_actors_includes_others(shop: Shop) -> None:
     assert await shop.warehouse.actor("Stock", "tea").invoke("add", 0) == 9
     with pytest.raises(InvocationFailed, match="insufficient funds"):
         await shop.node.transact(buy(shop), 500)
-    while shop.node.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
-        await asyncio.sleep(0.01)
+    await until(lambda: not shop.node.two_phase.machine.begun)  # the participants finish in the background
     assert shop.journal.rows == [5]
 
 
@@ -186,8 +184,7 @@ async def test_an_actor_that_has_voted_waits_while_its_node_starts_again(shop: S
     shop.journal.is_open.clear()
     committing = asyncio.create_task(shop.node.two_phase.commit(order(5)))
     runs = shop.node.two_phase._conductor._runs
-    while not any(len(run.core.unanswered) == 1 for run in runs.values()):  # noqa: ASYNC110  # the database is left
-        await asyncio.sleep(0.01)
+    await until(lambda: any(len(run.core.unanswered) == 1 for run in runs.values()))  # the database is left
     await shop.warehouse.stop()
     await shop.start_warehouse()
     tea = shop.warehouse.actor("Stock", "tea")
@@ -201,8 +198,7 @@ async def test_an_actor_that_has_voted_waits_while_its_node_starts_again(shop: S
 async def test_an_operator_decides_when_the_other_cluster_is_lost(shop: Shop) -> None:
     shop.journal.is_open.clear()
     committing = asyncio.create_task(shop.node.two_phase.commit(order(5)))
-    while not shop.warehouse.two_phase.machine.held:  # noqa: ASYNC110  # it takes part
-        await asyncio.sleep(0.01)
+    await until(lambda: shop.warehouse.two_phase.machine.held)  # it takes part
     await shop.node.stop()
     await asyncio.gather(committing, return_exceptions=True)
     tea = AddressableReference.of("Stock", "tea")

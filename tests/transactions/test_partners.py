@@ -1,6 +1,5 @@
 """An operation reaches the partner's actor that it names, whatever the kind of its key."""
 
-import asyncio
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -11,6 +10,7 @@ from orbit_lite.errors import Executed
 from orbit_lite.model import Commit, Int32Key, KeyKind, Prepare, TransactionId, TransactionOperation
 from orbit_lite.services.transactions import sender
 from orbit_lite.services.transactions.key_kinds import kinds_metadata
+from tests.helpers.waiting import until
 
 KEYS = [7, Int32Key(7), "7", None, "no-key", "07", -7]
 
@@ -80,8 +80,7 @@ async def pay(shop, *keys, cents=1, to="Account"):
             shop.enlist(AddressableReference.of(to, key), "credit", [cents])
 
     await shop.transact(enlist)
-    while shop.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
-        await asyncio.sleep(0.01)
+    await until(lambda: not shop.two_phase.machine.begun)  # the participants finish in the background
 
 
 async def balances(bank, *keys, of=Account):

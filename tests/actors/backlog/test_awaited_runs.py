@@ -8,6 +8,7 @@ import pytest
 from orbit_lite import InvocationFailed, Queue, actor, workflow
 from orbit_lite.actors.backlog import admission
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.waiting import until
 
 begun = Counter()
 
@@ -129,8 +130,7 @@ async def test_calls_that_wait_for_a_busy_actor_outlast_kills(orbit):
     runs = [await orbit.launch(orbit.actor(Clerk, key).nested) for key in range(24)]
     for _ in range(5):
         begun.clear()
-        while begun.total() < 3:  # noqa: ASYNC110  # in virtual time
-            await asyncio.sleep(0.5)
+        await until(lambda: begun.total() >= 3, every=0.5)  # in virtual time
         orbit.restart([*begun][-1])
     await asyncio.gather(*(run.result(timeout=100) for run in runs))
 

@@ -13,6 +13,7 @@ from orbit_lite.actors.store.journal import Journal
 from orbit_lite.directory.replicated.directory import PlacementUnavailable, ReplicatedDirectory
 from orbit_lite.node import NodeConfig
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests.helpers.waiting import until
 
 READERS = 24
 jobs = Jobs("shop")
@@ -97,9 +98,7 @@ def slow_down(monkeypatch, seconds):
 
 
 async def until_all_are_sent():
-    async with asyncio.timeout(1_000):
-        while len(sent) < READERS:  # noqa: ASYNC110
-            await asyncio.sleep(1)
+    await until(lambda: len(sent) >= READERS, every=1, within=1_000)
 
 
 @pytest.mark.parametrize("job", [pytest.param(newsletter, marks=pytest.mark.slow), newsletter_with_timeout])

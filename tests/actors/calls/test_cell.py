@@ -21,6 +21,7 @@ from orbit_lite.errors import (
     TimeoutError,
 )
 from orbit_lite.model import Json
+from tests.helpers.waiting import settle
 
 pytestmark = pytest.mark.quick
 
@@ -130,12 +131,6 @@ RESULTS: dict[str, object] = {
 def fresh_worker() -> None:
     Worker.made = 0
     Worker.activate = Worker.deactivate = None
-
-
-async def settle() -> None:
-    """Let everything run that can run now."""
-    for _ in range(20):
-        await asyncio.sleep(0)
 
 
 def start(ref: ActorRef, method: str, *args: Json, timeout: float | None = None) -> asyncio.Task[Json]:

@@ -12,6 +12,7 @@ from orbit_lite.actors.calls.ownership import Ownership
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, LeaseExpired, OrbitError, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 from tests import needs
+from tests.helpers.waiting import settle
 
 ME, OTHER = NodeId("node-1"), NodeId("node-2")
 ALICE = AddressableReference.of("Guest", "alice")
@@ -133,11 +134,6 @@ def system(host: Host, agreement: Agreement) -> ActorSystem:
     return host(Guest, directory=agreement, invoker=Elsewhere(), config=ActorConfig(sweep_interval=1000.0))
 
 
-async def settled() -> None:
-    for _ in range(20):
-        await asyncio.sleep(0)
-
-
 async def test_an_actor_knows_the_epoch_of_its_home(system: ActorSystem) -> None:
     assert await system.ref("Guest", "alice").invoke("epoch") == 1
     assert await system.ref("Guest", "bob").invoke("epoch") == 2
@@ -184,10 +180,10 @@ async def test_an_actor_under_an_epoch_that_is_over_ends_before_its_next_life(
     """Its hook does not run, and running calls get no result: other nodes may have run the actor meanwhile."""
     assert await system.ref("Guest", "alice").invoke("epoch") == 1
     running = asyncio.create_task(system.ref("Guest", "alice").invoke("pause"))
-    await settled()
+    await settle()
     agreement.homes[ALICE] = ME, 9
     fresh = asyncio.create_task(system.ref("Guest", "alice").invoke("epoch"))
-    await settled()
+    await settle()
     assert not fresh.done()
     Guest.resume.set()
     with pytest.raises(LeaseExpired, match="lost the right to run the actor while it ran") as lost:
@@ -202,7 +198,7 @@ async def test_a_refused_call_does_not_disturb_the_end_of_its_actor(system: Acto
     Guest.gate.clear()
     agreement.has_lease = False
     leaving = asyncio.create_task(system.give_way(5.0))
-    await settled()
+    await settle()
     with pytest.raises(LeaseExpired):
         await system.ref("Guest", "alice").invoke("epoch")
     assert not leaving.done()
@@ -214,7 +210,7 @@ async def test_a_refused_call_does_not_disturb_the_end_of_its_actor(system: Acto
 async def test_an_idle_actor_gives_its_home_back(system: ActorSystem, agreement: Agreement) -> None:
     await system.ref("Guest", "alice").invoke("epoch")
     await system.deactivate_idle(now=asyncio.get_running_loop().time() + 1000)
-    await settled()
+    await settle()
     assert ALICE not in agreement.homes
     assert await system.ref("Guest", "alice").invoke("epoch") == 2
 
@@ -224,9 +220,9 @@ async def test_an_epoch_whose_release_is_under_way_is_used_no_more(system: Actor
     await system.ref("Guest", "alice").invoke("epoch")
     agreement.answers.clear()
     await system.ref("Guest", "alice").invoke("go")
-    await settled()
+    await settle()
     again = asyncio.create_task(system.ref("Guest", "alice").invoke("epoch"))
-    await settled()
+    await settle()
     assert not again.done()
     agreement.answers.set()
     assert await again == 2
@@ -236,7 +232,7 @@ async def test_a_release_that_failed_may_have_happened(system: ActorSystem, agre
     await system.ref("Guest", "alice").invoke("epoch")
     agreement.release_fails = ClusterError("nobody leads")
     await system.ref("Guest", "alice").invoke("go")
-    await settled()
+    await settle()
     with pytest.raises(ClusterError, match="nobody leads") as failed:
         await system.ref("Guest", "alice").invoke("epoch")
     assert failed.value.executed is Executed.NO
@@ -274,7 +270,7 @@ async def test_a_lost_lease_ends_calls_and_actors_and_leaves_the_hook_its_time(
     system: ActorSystem, agreement: Agreement
 ) -> None:
     running = asyncio.create_task(system.ref("Guest", "alice").invoke("stay"))
-    await settled()
+    await settle()
     waiting = asyncio.create_task(system.ref("Guest", "alice").invoke("epoch"))
     await system.ref("Guest", "bob").invoke("epoch")
     agreement.has_lease = False
@@ -297,7 +293,7 @@ async def test_actors_that_live_elsewhere_already_end_without_their_hook(
     running = asyncio.create_task(system.ref("Guest", "alice").invoke("stay"))
     await system.ref("Guest", "bob").invoke("epoch")
     await system.ref("Guest", "carol").invoke("epoch")
-    await settled()
+    await settle()
     del agreement.homes[ALICE], agreement.homes[AddressableReference.of("Guest", "bob")]
     assert await system.give_way() == 2
     with pytest.raises(LeaseExpired):
@@ -325,7 +321,7 @@ async def test_a_hook_that_is_cut_off_before_its_first_step_leaves_nothing_behin
     cell = system._cells[ALICE]
     assert cell.lifecycle.retire() is not None
     cell.lifecycle.drop()
-    await settled()
+    await settle()
     assert not system.snapshot()
     assert Guest.farewells == []
     assert await system.ref("Guest", "alice").invoke("epoch") == 2
@@ -338,7 +334,7 @@ async def test_a_hook_that_takes_longer_than_others_will_wait_is_cut_off(
     Guest.gate.clear()
     agreement.has_lease = False
     assert await system.give_way(0.01) == 1
-    await settled()
+    await settle()
     assert Guest.farewells == [1]
     assert not system.snapshot()
 
@@ -347,9 +343,9 @@ async def test_a_call_that_waited_when_the_lease_ended_may_be_retried(
     system: ActorSystem, agreement: Agreement
 ) -> None:
     running = asyncio.create_task(system.ref("Guest", "alice").invoke("stay"))
-    await settled()
+    await settle()
     waiting = asyncio.create_task(system.ref("Guest", "alice").invoke("epoch"))
-    await settled()
+    await settle()
     agreement.has_lease = False
     await system.give_way()
     for call, executed in ((running, Executed.MAYBE), (waiting, Executed.NO)):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from hypothesis import strategies as st
 from orbit_lite import OrbitNode, actor
 from orbit_lite.actors.scheduled.clock import TOLERANCE_MS, Clock, Reading
 from orbit_lite.node.cluster.timekeeper import Timekeeper
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -68,12 +68,10 @@ async def test_a_leader_whose_clock_jumps_ahead_makes_no_call_early(tmp_path, mo
         other = await nodes.enter_async_context(OrbitNode(data_dir=tmp_path / "2", join=[leader.url], **settings))
         alarm = leader.actor(Alarm, "a")
         await alarm.set("in an hour", 3600)
-        while not (leader._clock.readings and other._clock.readings):  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: leader._clock.readings and other._clock.readings)
         monkeypatch.setattr("orbit_lite.actors.scheduled.clock.unix_ms", lambda: time.time_ns() // 1_000_000 + DAY)
         await alarm.set("now", 0)
-        while not await alarm.rung():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(alarm.rung)
         assert await alarm.rung() == ["now"]
         assert leader._wiring.records.now() < time.time() * 1000 + DAY / 2
 

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from orbit_lite import ActorContext, OrbitNode, Queue, actor, workflow
 from orbit_lite.actors.scheduled.plans import Plan, has_fired, with_fired
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -334,6 +335,5 @@ async def test_a_repeating_call_in_a_database_goes_on(database_url, monkeypatch)
     async with OrbitNode(port=0, state=database_url, actors=[cls]) as node:
         await node.actor(cls, "a").arm("x", every="1s")
         ahead = 0
-        while len(events.times["x"]) < 2:  # noqa: ASYNC110  # no event tells it
-            await asyncio.sleep(0.05)
+        await until(lambda: len(events.times["x"]) >= 2, every=0.05)
         assert len(await node.actor(cls, "a").calls()) == 1

@@ -11,6 +11,7 @@ from orbit_lite import ActorContext, InvocationFailed, Jobs, Queue, actor, due_t
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.model.stops import NO_STOP, STOPPED, Stop
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -218,8 +219,7 @@ async def test_the_late_writes_of_a_cut_off_attempt_leave_the_next_attempts_stop
     await asyncio.sleep(2)
     cluster.kill("n1")
     cluster.restart("n1")
-    while len(times) < 2:  # noqa: ASYNC110
-        await asyncio.sleep(0.1)
+    await until(lambda: len(times) >= 2, every=0.1)
     [stale] = late
     if arrival == "before its call":
         await update(journals[-1], stale)
@@ -263,8 +263,7 @@ async def test_a_method_that_only_transacts_is_never_parked(cluster, delay):
     """The crash comes before the commit, between that and the method's end, or after both."""
     booked.clear()
     await cluster.actor(Cashier, "a").plan("only_transact")
-    while not booked:  # noqa: ASYNC110  # the node has another loop
-        await asyncio.sleep(0.0005)
+    await until(lambda: booked, every=0.0005)  # the node has another loop
     await asyncio.sleep(delay)
     cluster.restart("n1")
     await asyncio.sleep(60)
@@ -279,8 +278,7 @@ async def test_a_callees_saved_failure_parks_the_call_even_if_a_crash_has_lost_i
     await cluster.actor(Cashier, "a").plan("delegate")
     await asyncio.sleep(2)
     cluster.restart("n1")
-    while not times:  # noqa: ASYNC110  # the node has another loop
-        await asyncio.sleep(0.0005)
+    await until(lambda: times, every=0.0005)  # the node has another loop
     await asyncio.sleep(delay)
     cluster.restart("n1")
     await asyncio.sleep(60)

@@ -14,6 +14,7 @@ from orbit_lite._base.background import create_task
 from orbit_lite.actors import ActorConfig
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, TimeoutError, TransactionAborted
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.waiting import until
 
 #: Real seconds after which a thread stops waiting for a test that has failed.
 PATIENCE = 30
@@ -84,8 +85,7 @@ class Gate:
         assert self._open.wait(PATIENCE)
 
     async def reached(self):
-        while not self._reached.is_set():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until(self._reached.is_set, every=0.001)
 
 
 @virtual_time

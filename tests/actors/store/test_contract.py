@@ -48,6 +48,7 @@ from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.proxy import Proxy
 from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
 from orbit_proto.orbit import lite
+from tests.helpers.waiting import settle
 
 pytestmark = pytest.mark.quick
 
@@ -313,8 +314,7 @@ async def test_a_commit_and_an_abort_that_race_agree(place: Place) -> None:
     for name in map(str, range(20)):
         changes = ChangeSet([await place.change(account(name))], name, "5", place.one.index)
         settling = asyncio.create_task(place.other.settle(name))
-        for _ in range(int(name) ** 2):
-            await asyncio.sleep(0)
+        await settle(int(name) ** 2)
         [refusal] = await asyncio.gather(place.one.commit(changes), return_exceptions=True)
         assert (await settling).is_committed == (refusal is None) == (await place.state(account(name)) == b"1")
 

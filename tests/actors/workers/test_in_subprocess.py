@@ -22,6 +22,7 @@ from orbit_lite.testing import MemoryNode, virtual_time
 from tests import needs
 from tests.actors.workers import functions
 from tests.actors.workers.functions import Declined, Page
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -117,8 +118,7 @@ def have_ended(connections):
 async def occupy(node, gate):
     """Return a run that keeps a worker until the file exists."""
     run = await launch(node, functions.wait_for, gate)
-    while not gate.with_suffix(".begun").exists():  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(gate.with_suffix(".begun").exists)
     return run
 
 
@@ -175,8 +175,7 @@ async def test_a_line_after_the_last_call_arrives(tmp_path, caplog):
     async with node_with() as node:
         await step(node, functions.log_afterwards, tmp_path / "gate")
         (tmp_path / "gate").touch()
-        while (tmp_path / "gate").exists():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: not (tmp_path / "gate").exists())
     assert "late" in caplog.messages
 
 

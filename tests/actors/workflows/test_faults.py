@@ -10,6 +10,7 @@ import pytest
 from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite.cli.demo.cluster import Cluster
 from orbit_lite.testing import MemoryCluster
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -110,8 +111,7 @@ async def test_each_step_takes_effect_once_after_kill_9(shop, store, state, tmp_
     charges.touch()
 
     async def charged(count):
-        while len({*charges.read_text(encoding="utf-8").split()}) < count:  # noqa: ASYNC110  # another process writes it
-            await asyncio.sleep(0.005)
+        await until(lambda: len({*charges.read_text(encoding="utf-8").split()}) >= count)  # another process writes it
 
     async with Cluster(1, "shop", tmp_path, settings=settings) as cluster:
         [node] = cluster.nodes

@@ -12,6 +12,7 @@ from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.flows import cancel, child_of, family, hold
 from tests.actors.workflows.scripted import Job
+from tests.helpers.waiting import until_status
 
 pytestmark = pytest.mark.real_loop
 
@@ -94,8 +95,7 @@ async def test_the_polls_of_a_stop_do_not_count_among_the_calls_that_a_step_repe
     runs = [await node.start(idle, id=id) for id in "abc"]
     stopping = await node.launch(node.actor(node.Job, "2").flow, node.script(flow))
     if has_crash:
-        while await runs[-1].status() != "cancelled":  # noqa: ASYNC110
-            await asyncio.sleep(1)
+        await until_status(runs[-1], "cancelled", every=1)
         await node.restart()
     await stopping.result(1_000)
     assert [await run.status() for run in runs] == ["cancelled"] * 3

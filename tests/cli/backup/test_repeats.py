@@ -11,6 +11,7 @@ import pytest
 
 from orbit_lite import ActorContext, Jobs, OrbitNode, Queue, WorkflowCancelled, actor, workflow
 from orbit_lite.node.admin.data import repeats
+from tests.helpers.waiting import until, until_status
 
 #: The effects outside the cluster.
 PAID = []
@@ -99,14 +100,9 @@ def node_in(folder, **options):
     return OrbitNode(node_id="one", port=0, actors=[Payout, jobs], data_dir=folder, **options)
 
 
-async def until(run, status):
-    while await run.status() != status:
-        await asyncio.sleep(0.01)
-
-
 async def waiting(node, key):
     run = await node.launch(node.actor(Payout, key).settle, key, id="run")
-    await until(run, "waiting")
+    await until_status(run, "waiting")
     return run
 
 
@@ -121,7 +117,7 @@ async def test_a_paused_cluster_runs_nothing_and_loses_nothing(command, tmp_path
         for key in (*keys, "cancelled"):
             await waiting(old, key)
         parent = await old.launch(old.actor(Payout, "parent").delegate, "child", id="run")
-        await until(parent, "waiting")
+        await until_status(parent, "waiting")
         while not [run async for run in old.runs(old.actor(Payout, "child").settle, status="waiting")]:
             await asyncio.sleep(0.01)
         await command("backup", tmp_path / "backup", at=old, status=int(place == "PostgreSQL"))
@@ -153,8 +149,7 @@ async def test_a_paused_cluster_runs_nothing_and_loses_nothing(command, tmp_path
 
         await command("resume", at=node)
         expected = [*keys, "refund of cancelled", "refund of child", "reminder", "queued", "job", "new"]
-        while len(PAID) < len(expected):
-            await asyncio.sleep(0.01)
+        await until(lambda: len(PAID) >= len(expected))
         assert sorted(PAID) == sorted(expected)
         assert await node.get_run(node.actor(Payout, "ann").settle, "run").result() == "bob"
 
@@ -165,7 +160,7 @@ async def test_a_paused_run_that_is_cancelled_in_a_paused_cluster_ends_after_res
         run = await waiting(old, "ann")
         FIRST_STEP[0] = "another"
         await old.actor(Payout, "ann").approve()
-        await until(run, "paused")
+        await until_status(run, "paused")
         await command("backup", tmp_path / "backup", at=old)
     await command("restore", tmp_path / "backup", "--data-dir", tmp_path / "new")
     async with node_in(tmp_path / "new") as node:

@@ -21,6 +21,7 @@ from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import fingerprint
 from orbit_proto.orbit import lite
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
@@ -104,8 +105,7 @@ async def three_voters():
         for name in "bc":
             joiner = node(name, node_id=name, join=[await nodes["a"].invite()], failover_timeout=10)
             nodes[name] = await stack.enter_async_context(joiner)
-        while any(len(one.consensus.core.configuration.voters) < 3 for one in nodes.values()):
-            await asyncio.sleep(0.02)
+        await until(lambda: all(len(one.consensus.core.configuration.voters) >= 3 for one in nodes.values()))
         await nodes["a"].actor(Account, "ann").credit(7)
         yield nodes
 
@@ -396,8 +396,7 @@ async def test_a_survivor_goes_on_with_its_usual_settings_and_its_clients(comman
             await second.actor(Account, "ann").credit(7)
             await command("cert", "export", "shop.pem", at=first)
             await second.consensus.read()
-            while not Path("two/authority.pem").exists():
-                await asyncio.sleep(0.02)
+            await until(lambda: Path("two/authority.pem").exists())
     await command("raft", "recover", "--unsafe", "--yes", "--data-dir", "two", "-n", "two", *options)
     for _ in range(2):
         async with node("two", **usual) as survivor:
@@ -411,8 +410,7 @@ async def test_a_survivor_goes_on_with_its_usual_settings_and_its_clients(comman
 async def test_of_nodes_that_drain_at_once_some_give_a_backup_and_each_backup_has_the_writes(command):
     async with three_voters() as nodes:
         await asyncio.gather(*(one.drain() for one in nodes.values()))
-        while any(one.consensus.is_leader() for one in nodes.values()):
-            await asyncio.sleep(0.02)
+        await until(lambda: not any(one.consensus.is_leader() for one in nodes.values()))
 
     reports = {name: await command("raft", "inspect", "--data-dir", name, "--json") for name in nodes}
     giving = [name for name, report in reports.items() if report.document["gives_backup"]]
@@ -439,8 +437,7 @@ async def test_of_three_nodes_only_the_one_that_stops_without_a_majority_gives_n
         for name in (first, second):
             await nodes[name].consensus.read()
             await nodes[name].stop()
-        while nodes[last].consensus.get_leader() is not None:
-            await asyncio.sleep(0.02)
+        await until(lambda: nodes[last].consensus.get_leader() is None)
 
     assert "lost its majority" in (await command("backup", "backup", "--data-dir", last, status=1)).err
     for folder in order:

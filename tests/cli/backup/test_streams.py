@@ -1,6 +1,6 @@
 """Backups, restores and the copies for new members take no room but that of their result, and show their progress."""
 
-# ruff: noqa: ASYNC110, ASYNC230, ASYNC240  # the tests look at files and states, for which there are no events
+# ruff: noqa: ASYNC230, ASYNC240  # the tests look at files and states, for which there are no events
 
 import asyncio
 import json
@@ -8,7 +8,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import aclosing
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from orbit_lite.node.backup import online, take
 from orbit_lite.raft import RaftConfig, StoreCorrupt, streams
 from orbit_lite.storage import read_backup
 from tests import needs
+from tests.helpers.waiting import block_until, until
 
 pytestmark = pytest.mark.quick
 
@@ -111,8 +111,7 @@ async def test_a_stalled_backup_lets_go_of_the_log_that_a_large_snapshot_holds(n
         monkeypatch.setattr(streams, "_MAX_STALL", 0.01)
         await anext(chunks)
         assert replica.holders == 1
-        while replica.holders:
-            await asyncio.sleep(0.01)
+        await until(lambda: not replica.holders)
         with pytest.raises(TimeoutError, match="the receiver took nothing"):
             await anext(chunks)
 
@@ -160,8 +159,7 @@ async def test_pipes_store_no_state_and_a_killed_restore_can_be_repeated(node, c
         with subprocess.Popen(restore, stdin=subprocess.PIPE, env=variables) as killed:
             killed.stdin.write(backup[:-100_000])
             killed.stdin.flush()
-            while killed.poll() is None and bytes_in("restored") < SIZE / 2:
-                time.sleep(0.01)
+            block_until(lambda: killed.poll() is not None or bytes_in("restored") >= SIZE / 2)
             killed.kill()
         assert bytes_in("tmp") < SIZE / 100 < bytes_in("restored")
         assert not Path("restored/raft").exists()

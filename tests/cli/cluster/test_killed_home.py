@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, UniqueViolation
+from tests.helpers.waiting import until
 
 ACCOUNTS = """
 from dataclasses import dataclass
@@ -85,10 +86,10 @@ async def test_the_end_of_a_node_costs_its_clients_a_delay_and_no_call(
     async with OrbitClient(urls) as client, asyncio.TaskGroup() as group:
         for key in "abcdef":
             group.create_task(credit(client, key))
-        await until(lambda: len(credited) == 6)
+        await until(lambda: len(credited) == 6, within=None)
         processes[str(await client.actor("Account", "a").invoke("home"))].send_signal(end)
         before = credited.copy()
-        await until(lambda: all(credited[key] > before[key] + 1 for key in credited))
+        await until(lambda: all(credited[key] > before[key] + 1 for key in credited), within=None)
         is_over = True
     async with OrbitClient(urls) as client:
         assert {key: await client.actor("Account", key).invoke("credit", 0) for key in credited} == credited
@@ -114,8 +115,3 @@ async def test_one_of_100_claims_of_a_unique_value_wins_while_each_node_is_kille
             await asyncio.to_thread(processes[name].wait)
             assert await asyncio.to_thread(serve(start, tmp_path, name, port).stdout.readline)
         assert await client.find("Chat", slug__startswith="n").count() == 3
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    while not is_so():  # noqa: ASYNC110  # the other process has no event for it
-        await asyncio.sleep(0.05)

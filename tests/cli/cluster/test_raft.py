@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.helpers.waiting import block_until
 
 Orbit = Callable[..., Any]
 Nodes = list[Any]
@@ -120,8 +121,7 @@ def test_a_node_joins_and_is_removed_and_one_that_does_not_exist_is_never_added(
     told = orbit("raft", "add", newcomer.name, newcomer.url, "-e", leader.url)  # as it asked for itself
     assert (told.status, told.out) == (0, f"{identity(newcomer)} is a voter\n")
     assert members(orbit, newcomer)[identity(newcomer)] is True
-    while not json.loads((newcomer.folder / "identity.json").read_text(encoding="utf-8"))["is_member"]:
-        time.sleep(0.05)  # without this note, it would ask to join again after its removal
+    block_until(lambda: json.loads((newcomer.folder / "identity.json").read_text(encoding="utf-8"))["is_member"])
 
     told = orbit("raft", "add", "phantom", newcomer.url, "-e", leader.url)
     assert told.status == 1

@@ -16,6 +16,7 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_lite.model.shards import shard_of
 from orbit_proto.orbit import lite
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -28,11 +29,6 @@ class Mail:
 
     async def confirm(self) -> None:
         self.context.signal("sent", True)
-
-
-async def until(condition):
-    while not await condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.05)
 
 
 @pytest.mark.parametrize("kind", ["raft", "shards", "postgres"])

@@ -12,6 +12,7 @@ from orbit_lite.node.admin.doctor.visits import visit_all
 from orbit_lite.testing import MemoryNode
 from tests.helpers.findings import findings_of
 from tests.helpers.renamed_field import After, Before, add
+from tests.helpers.waiting import until
 
 
 @pytest.fixture
@@ -20,8 +21,7 @@ async def refusing(request, tmp_path):
     async with OrbitNode(actors=[Before], **settings) as node:
         await add(node)
     async with OrbitNode(actors=[After], **settings) as node:
-        while not node.actors._shared.deploys.refused:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: node.actors._shared.deploys.refused)
         yield node
 
 
@@ -57,8 +57,7 @@ async def test_invoke_shows_the_refusal_at_once_and_a_program_waits_for_a_deploy
 
     async with OrbitClient(refusing.url) as client:
         call = asyncio.ensure_future(add(client, "balance"))
-        while len(attempts) < 5 and not call.done():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: len(attempts) >= 5 or call.done())
         assert not call.done()
         call.cancel()
 

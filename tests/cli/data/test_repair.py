@@ -17,6 +17,7 @@ from orbit_lite.model import Role
 from orbit_lite.node.admin.data import renaming as _renaming
 from orbit_lite.node.admin.data.editor import Session
 from orbit_lite.security.permissions import METHODS
+from tests.helpers.waiting import until
 
 
 @dataclass
@@ -93,11 +94,6 @@ def store(request, tmp_path):
 
 def asker(orbit, node):
     return lambda *words: asyncio.to_thread(orbit, "actors", *words, "-e", node.url, "--timeout", 50)
-
-
-async def until(condition):
-    while not await condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
 
 
 async def start_order(node, cls, key):

@@ -15,7 +15,7 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.model.rows import ActorPage
 from orbit_lite.node.admin.page.runs import RunPages
 from tests.cli.data.asking import asker
-from tests.helpers.waiting import until_status
+from tests.helpers.waiting import until, until_status
 
 RUNS_PER_CHECK = 5
 ON_BOTH_STORES = pytest.mark.parametrize(
@@ -81,8 +81,7 @@ class Shop:
         return (await failure_flags.saved_verdict(self.records)).state == failure_flags.COMPLETE
 
     async def until_flagged(self) -> None:
-        while not await self.has_all_flags():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(self.has_all_flags)
 
     async def listed(self, *statuses: str, actor_type: str = "", only: Any = None, run_id: str = "") -> list[str]:
         """Return the runs of all pages of two."""

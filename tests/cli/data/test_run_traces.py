@@ -10,7 +10,7 @@ import pytest
 
 from orbit_lite import ActorContext, OrbitClient, OrbitNode, Queue, actor, workflow
 from tests.cli.data.asking import asker
-from tests.helpers.waiting import until_status
+from tests.helpers.waiting import until, until_status
 
 trace = pytest.importorskip("opentelemetry.trace")
 
@@ -128,8 +128,7 @@ async def test_a_repeated_request_links_to_the_run_and_the_log_names_its_trace(s
 async def test_scheduled_and_queued_runs_without_a_request_have_whole_traces(spans):
     async with OrbitNode(port=0, actors=[Order, Report], trace_ratio=1.0) as node:
         await node.actor(Order, "7").send()
-        while not any(span.name == "workflow Report.tick" for span in spans.get_finished_spans()):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: any(span.name == "workflow Report.tick" for span in spans.get_finished_spans()))
     above = ancestors(spans)
     assert above["workflow Report.tick"][0] == "start Report.tick"
     assert above["workflow Order.send"][0] == "start Order.send"

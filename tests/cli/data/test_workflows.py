@@ -21,7 +21,7 @@ from orbit_lite.security.permissions import METHODS
 from orbit_lite.telemetry import tracing
 from orbit_proto.orbit import lite
 from tests.cli.data.asking import asker
-from tests.helpers.waiting import until_status
+from tests.helpers.waiting import until, until_status
 
 pytestmark = pytest.mark.quick
 
@@ -97,8 +97,7 @@ async def test_an_operator_finds_paused_runs_after_a_restart_and_resumes_or_canc
 
     async with make_node() as node:
         ask, parcel = asker(orbit, node), node.actor(Parcel, "p")
-        while metric(node, "runs_paused") != {"": 2}:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: metric(node, "runs_paused") == {"": 2})
         listed = (await ask("workflows", "list", "--json")).document["runs"]
         assert [(one["key"], one["status"]) for one in listed] == [(7, "completed"), ("p", "paused"), ("p", "paused")]
         assert "weigh" in (await ask("workflows", "list", "--status", "paused")).out

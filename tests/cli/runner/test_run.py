@@ -10,9 +10,9 @@ import ssl
 import subprocess
 import sys
 import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
 from importlib.util import find_spec
 
@@ -24,6 +24,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import BlockingChannel, ResourceExhausted, Unauthenticated
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from tests import needs
+from tests.helpers.waiting import block_until
 
 pytestmark = [needs.signals, pytest.mark.pypy]
 
@@ -226,14 +227,7 @@ def threads():
     pool.shutdown(wait=False)
 
 
-def eventually(condition):
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        with suppress(OrbitError, OSError):
-            if condition():
-                return
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+eventually = partial(block_until, every=0.05, within=PATIENCE, ignoring=(OrbitError, OSError))
 
 
 @pytest.mark.slow

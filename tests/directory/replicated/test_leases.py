@@ -27,6 +27,7 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import VirtualTimeLoop, virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.waiting import until
 
 A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
 VOTERS = frozenset(NAMES)
@@ -434,8 +435,7 @@ async def test_a_node_takes_no_lease_that_is_shorter_than_its_promise_to_shards(
         town.old = set()
         await town.kill(C)
         await town.start(C)
-        while leases.length_of(town.directories[B].machine.nodes[A].register) == math.inf:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(lambda: leases.length_of(town.directories[B].machine.nodes[A].register) != math.inf, every=0.05)
         assert promised - FAILOVER < asyncio.get_running_loop().time() < promised
 
 

@@ -31,6 +31,7 @@ from orbit_lite.errors import ConnectionLost
 from orbit_lite.testing import virtual_time
 from store import tasks
 from store.interface import TaskResultDoesNotExist, TaskResultMismatch, default_task_backend, signals, task
+from tests.helpers.waiting import block_until
 
 TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 
@@ -282,8 +283,7 @@ def test_a_timeout_fails_a_task_and_the_signal_says_so(node, heard, work, second
     with with_options(work, timeout=0.5, retries=1, backoff=0, subprocess=subprocess):
         result = finished(work.enqueue(seconds))
         assert [error.exception_class for error in result.errors] == [TimeoutError] * 2
-        while not heard[result.id].get("task_finished"):
-            time.sleep(0.01)
+        block_until(lambda: heard[result.id].get("task_finished"))
     [sent] = heard[result.id]["task_finished"]
     assert (sent["status"], sent["attempts"], sent["errors"][-1][0]) == ("FAILED", 2, TimeoutError)
 

@@ -30,6 +30,7 @@ from orbit_lite.testing import MemoryNode
 from store import tasks
 from store.checks import finished
 from store.interface import TaskResultDoesNotExist, signals, task
+from tests.helpers.waiting import block_until
 
 django.setup()
 call_command("migrate", database="outbox", verbosity=0)
@@ -71,16 +72,11 @@ def running(make_node=lambda: MemoryNode(actors=[setup])):
     with ThreadPoolExecutor() as pool:
         serving = pool.submit(asyncio.run, serve())
         try:
-            wait_until(lambda: is_up.is_set() or serving.done())
+            block_until(lambda: is_up.is_set() or serving.done())
             yield
         finally:
             must_stop.set()
             serving.result()
-
-
-def wait_until(condition):
-    while not condition():
-        time.sleep(0.02)
 
 
 def elsewhere(function):
@@ -109,9 +105,9 @@ def test_a_task_waits_in_the_table_for_any_kind_of_node():
     assert tasks.echo.get_result(result.id) == result
     assert result.status == "READY"
     with running(lambda: OrbitNode(actors=[setup], port=0)):
-        wait_until(lambda: not rows.exists())
+        block_until(lambda: not rows.exists())
         assert repr(finished(result).return_value) == repr([args, {}])
-    wait_until(lambda: "Django's outbox" not in [thread.name for thread in threading.enumerate()])
+    block_until(lambda: "Django's outbox" not in [thread.name for thread in threading.enumerate()])
 
 
 def test_reading_a_result_starts_the_fixture(orbit_node):
@@ -141,7 +137,7 @@ def test_an_open_transaction_holds_up_no_other_task(caplog):
         slow = tasks.add.enqueue(1)
         elsewhere(lambda: [tasks.add.enqueue(number) for number in range(20)])
         with running():
-            wait_until(lambda: rows.count() == 1)
+            block_until(lambda: rows.count() == 1)
     with running():
         assert finished(slow).return_value == [2]
     assert "outbox" not in caplog.text
@@ -174,20 +170,20 @@ def test_wrong_arguments_leave_no_row_and_spare_the_transaction():
 
 def test_rows_that_cannot_start_are_reported_and_hold_up_no_other(caplog):
     with transaction.atomic("outbox"):
-        unknown = [task(wait_until, priority=100).enqueue(number) for number in range(100)]
+        unknown = [task(block_until, priority=100).enqueue(number) for number in range(100)]
         damaged = tasks.sell.enqueue()
         rows.filter(result_id=damaged.id).update(payload="{")
         good = tasks.add.enqueue(1)
     with running():
         assert finished(good).return_value == [2]
-        wait_until(lambda: not rows.filter(problem="").exists())
+        block_until(lambda: not rows.filter(problem="").exists())
         assert rows.count() == 101
         unknown[0].refresh()
         assert (unknown[0].status, unknown[0].errors[0].exception_class) == ("READY", AddressableNotFound)
         reported = {record.args[0] for record in caplog.records if record.levelname == "ERROR"}
-        assert reported == {"store.outbox_checks.wait_until", "store.tasks.sell"}
+        assert reported == {"store.outbox_checks.block_until", "store.tasks.sell"}
         rows.filter(result_id=unknown[0].id).update(task_path="store.tasks.add")  # as if it were deployed
-        wait_until(lambda: rows.count() == 100)
+        block_until(lambda: rows.count() == 100)
 
 
 def test_a_row_that_outlives_the_start_of_its_run_starts_no_second_run(started):
@@ -195,9 +191,9 @@ def test_a_row_that_outlives_the_start_of_its_run_starts_no_second_run(started):
     row = rows.get()
     with running():
         finished(result)
-        wait_until(lambda: not rows.exists())
+        block_until(lambda: not rows.exists())
         row.save()
-        wait_until(lambda: not rows.exists())
+        block_until(lambda: not rows.exists())
         last = finished(tasks.add.enqueue(2))
     assert started == [result.id, last.id]
 
@@ -214,7 +210,7 @@ def test_nodes_share_the_rows(started, monkeypatch):
     with running(), running():  # they have no runs in common, so only the claims keep them apart
         with transaction.atomic("outbox"):
             ids = [tasks.add.enqueue(number).id for number in range(100)]
-        wait_until(lambda: set(started) == set(ids))
+        block_until(lambda: set(started) == set(ids))
     assert len(started) == 100
 
 
@@ -261,7 +257,7 @@ def test_members_and_the_claims_of_a_former_node_or_an_earlier_release_cause_no_
                 tasks.add.enqueue(number)
             assert Table().claim(1, 1, (), new_claim(NODE))  # as if it were four seconds old
             assert Table().claim(1, feeder._CLAIM, (), 2**63 - 1)
-        wait_until(lambda: not rows.exclude(claim=2**63 - 1).exists())
+        block_until(lambda: not rows.exclude(claim=2**63 - 1).exists())
     assert "outside this node's cluster" not in caplog.text
 
 
@@ -282,7 +278,7 @@ def test_an_idle_feeder_rests_longer_after_a_slow_look(monkeypatch, seconds, lea
     monkeypatch.setattr(Table, "seconds_until_due", lambda _: time.sleep(seconds))
     monkeypatch.setattr(feeder._OutboxFeeder, "_rest", lambda _, rest: rests.append(rest))
     with running():
-        wait_until(lambda: rests)
+        block_until(lambda: rests)
     assert least <= rests[0] <= most
 
 
@@ -304,15 +300,15 @@ def test_a_node_follows_a_file_that_is_deleted_or_replaced(journal, monkeypatch,
     shutil.copy(file, "backup")
     with running():
         finished(tasks.add.enqueue(1))
-        wait_until(lambda: not rows.exists())
+        block_until(lambda: not rows.exists())
         connection.close()
         for part in Path().glob(f"{file}*"):
             part.unlink()
-        wait_until(lambda: "FileNotFoundError" in caplog.text)
+        block_until(lambda: "FileNotFoundError" in caplog.text)
         assert not file.exists()
         call_command("migrate", database="outbox", verbosity=0)
         assert finished(tasks.add.enqueue(2)).return_value == [3]
-        wait_until(lambda: not rows.exists())
+        block_until(lambda: not rows.exists())
         connection.close()
         for part in Path().glob(f"{file}-*"):
             part.unlink()
@@ -375,7 +371,7 @@ def test_a_delayed_task_begins_no_earlier():
 def test_a_node_waits_for_the_migration(caplog):
     call_command("migrate", "orbit_lite", "zero", database="outbox", verbosity=0)
     with running():
-        wait_until(lambda: "is its database up and migrated?" in caplog.text)
+        block_until(lambda: "is its database up and migrated?" in caplog.text)
         call_command("migrate", database="outbox", verbosity=0)
         assert finished(tasks.add.enqueue(1)).return_value == [2]
 

@@ -11,7 +11,8 @@ from orbit_lite import NodeId
 from orbit_lite.rpc import DrainResult
 from tests import needs
 from tests.helpers.name_server import HOSTS, MOVED, Names
-from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, deployed, running, until
+from tests.helpers.waiting import until
+from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, deployed, running
 
 pytestmark = pytest.mark.usefixtures("idle_time")
 

@@ -10,6 +10,7 @@ from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_serv
 from orbit_lite.raft import NotLeader, WipedNode
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
+from tests.helpers.waiting import until
 from tests.laws.members.cluster import CONFIG, PATIENCE, Tally, known_stores
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
@@ -78,12 +79,6 @@ async def founders(request, tmp_path, reserve_port):
     await founders.stop(list(founders.nodes))
     for store in stores:
         store.close()
-
-
-async def until(condition):
-    async with asyncio.timeout(PATIENCE):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
 
 
 @pytest.mark.parametrize("order", [pytest.param("abc", marks=pytest.mark.slow), "cba"])

@@ -9,6 +9,7 @@ from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, sta
 from orbit_lite.storage import SqliteLogStore
 from tests.helpers.machines import Ledger
 from tests.helpers.name_server import HOSTS, MOVED, NEEDS_NAMES, names
+from tests.helpers.waiting import until
 
 __all__ = ["names"]  # fixtures
 
@@ -35,12 +36,6 @@ def member(tmp_path, reserve_port):
                     yield node
 
     return run
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
 
 
 def refusals(caplog):

@@ -36,6 +36,7 @@ from orbit_lite.rpc import (
     Unavailable,
     deadline_scope,
 )
+from tests.helpers.waiting import until
 from tests.node.client.stand_in import Node
 
 pytestmark = pytest.mark.quick
@@ -396,8 +397,7 @@ async def hanging_calls(client: OrbitClient, nodes: list[Node], least: int = 1) 
     for node in nodes:
         node.hangs = 100
     calling = asyncio.create_task(call(client, timeout=60.0))
-    while sum(100 - node.hangs for node in nodes) < least:  # noqa: ASYNC110  # the network has no event
-        await asyncio.sleep(0.001)
+    await until(lambda: sum(100 - node.hangs for node in nodes) >= least, every=0.001)
     await asyncio.wait([calling], timeout=0.5)
     assert calling.cancel(), "the call has ended"
     await asyncio.wait([calling])

@@ -1,12 +1,12 @@
 """The hedged calls of a client have a budget, although other retries have none by default."""
 
-import asyncio
 from math import inf
 
 import pytest
 
 from orbit_lite.node.client.idempotent import Idempotent
 from orbit_lite.rpc import RetryConfig, Unavailable
+from tests.helpers.waiting import settle
 
 PATH = "/Account/get"
 
@@ -18,8 +18,7 @@ async def test_calls_that_keep_failing_are_no_longer_hedged(settings, hedges):
 
     async def attempt(number):
         numbers.append(number)
-        for _ in range(20):
-            await asyncio.sleep(0)
+        await settle()
         raise Unavailable("try again")
 
     for _ in range(6):

@@ -18,6 +18,7 @@ from orbit_lite.errors import ConnectError, TimeoutError
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 from tests import needs
+from tests.helpers.waiting import until
 
 
 @dataclass
@@ -66,8 +67,7 @@ def run_and_just_close(new_loop, work):
 
 
 async def no_connections(node):
-    while node.server._connections.open:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: not node.server._connections.open)
 
 
 async def add_in_every_way(client):

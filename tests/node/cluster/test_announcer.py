@@ -22,6 +22,7 @@ from orbit_lite.node.admin.status.administration import Administration
 from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.rpc import Channel, InvalidArgument
 from orbit_lite.services import AdminClient
+from tests.helpers.waiting import settle, until
 
 
 @actor("Tally")
@@ -192,8 +193,7 @@ async def test_a_member_that_is_gone_for_good_is_not_dialled_any_more(start: Sta
     await second.stop()
     assert isinstance(first.directory, AnnouncedDirectory)
     first.directory.table.forget(second.node_id)
-    while second.url in {endpoint.endpoint for endpoint in first.pool.stats.endpoints}:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: second.url not in {endpoint.endpoint for endpoint in first.pool.stats.endpoints})
     assert members(first) == {"n1": first.url}
 
 
@@ -234,10 +234,8 @@ async def test_no_actor_lives_twice_while_a_node_joins(start: Start) -> None:
     calls = [asyncio.create_task(call(first)) for _ in range(4)]
     second = await start("n2", first)
     calls += [asyncio.create_task(call(second)) for _ in range(4)]
-    while not second.actors.count():  # noqa: ASYNC110  (a count is no event)
-        await asyncio.sleep(0)
-    for _ in range(100):
-        await asyncio.sleep(0)
+    await until(second.actors.count, every=0)
+    await settle(100)
     is_over = True
     await asyncio.gather(*calls)
     assert Tally.most == 1
@@ -256,11 +254,9 @@ async def test_no_actor_lives_twice_while_a_node_drains(start: Start) -> None:
             await first.actors.invoke(moving, "work", [])
 
     calls = [asyncio.create_task(call()) for _ in range(4)]
-    while not second.actors.count():  # noqa: ASYNC110  (a count is no event)
-        await asyncio.sleep(0)
+    await until(second.actors.count, every=0)
     await second.drain(timeout=60.0)
-    for _ in range(100):
-        await asyncio.sleep(0)
+    await settle(100)
     is_over = True
     await asyncio.gather(*calls)
     assert Tally.most == 1
@@ -282,8 +278,7 @@ async def test_a_node_announces_its_drain_only_when_its_actors_have_stopped(star
     call = asyncio.create_task(second.actor(Slow, "a").work())
     await has_begun.wait()
     drain = asyncio.create_task(second.drain(timeout=60.0))
-    while second.info.status is not NodeStatus.DRAINING:  # noqa: ASYNC110  (a status is no event)
-        await asyncio.sleep(0)
+    await until(lambda: second.info.status is NodeStatus.DRAINING, every=0)
     announced = second.announcement().node.status
     may_end.set()
     await asyncio.gather(call, drain)
@@ -319,8 +314,7 @@ async def test_a_type_that_is_registered_later_is_known_to_the_others_at_once(st
     class Late:
         async def work(self) -> None: ...
 
-    while not first.directory.hosts_of("Late"):  # noqa: ASYNC110  (what a node has heard is no event of it)
-        await asyncio.sleep(0.005)
+    await until(lambda: first.directory.hosts_of("Late"))
     assert list(first.directory.hosts_of("Late")) == [second.node_id]
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite import OrbitNode, actor, read_only
 from orbit_lite.model import AddressableReference
-from tests.actors.store.postgres.faults import until
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 

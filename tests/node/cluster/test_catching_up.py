@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +17,7 @@ from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import OrbitError, StateUnavailable
 from orbit_lite.node.cluster.database import PostgresStorage
 from orbit_lite.raft import RaftConfig
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -97,12 +98,6 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         cluster = Cluster(tmp_path, stack)
         yield cluster
         cluster.may_copy.set()
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(45):
-        while not condition():  # noqa: ASYNC110  # these states are no events
-            await asyncio.sleep(0.02)
 
 
 async def drop_log(node: OrbitNode) -> None:

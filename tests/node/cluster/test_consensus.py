@@ -20,6 +20,7 @@ from orbit_lite.raft import MachineMissing, NotLeader, RaftConfig
 from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
 from orbit_proto.orbit import lite
+from tests.helpers.waiting import until
 
 
 class Ledger:
@@ -73,8 +74,7 @@ class Cluster:
 async def until_member(node: OrbitNode) -> None:
     """Return when the cluster has taken the node in, and the node has noticed that its join is over."""
     consensus = node.consensus
-    while consensus.waits or node.node_id not in consensus.get_cluster_nodes():  # noqa: ASYNC110  (no event)
-        await asyncio.sleep(0.01)
+    await until(lambda: not consensus.waits and node.node_id in consensus.get_cluster_nodes())
 
 
 @pytest.fixture
@@ -159,10 +159,9 @@ async def test_operators_transfer_snapshot_and_remove(cluster: Cluster) -> None:
 
 async def ready(node: OrbitNode, *, problem: str = "") -> None:
     """Wait until the node is ready, or has this problem."""
-    while (  # noqa: ASYNC110  (what a node can do is no event of it)
-        not any(problem in text for text in node.readiness().problems) if problem else not node.readiness().is_ready
-    ):
-        await asyncio.sleep(0.02)
+    await until(
+        lambda: any(problem in text for text in node.readiness().problems) if problem else node.readiness().is_ready
+    )
 
 
 @pytest.mark.slow
@@ -317,11 +316,9 @@ async def test_a_node_that_has_lost_its_lease_says_so_and_gives_calls_back(clust
         async def is_cut_off() -> bool:
             return (await lite.ShardsStub(channel).describe(lite.DescribeShardRequest())).is_cut_off
 
-        while alone.directory.permit() is None:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: alone.directory.permit() is not None)
         await asyncio.gather(*(node.stop() for node in others))
-        while not await is_cut_off():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(is_cut_off, every=0.05)
         call = write_call(AddressableReference.of("Account", "a"), "get", "[]", "call-1")
         with pytest.raises(LeaseExpired) as refused:
             await lite.ActorsStub(channel).invoke(call, timeout=3600)

@@ -17,6 +17,7 @@ import pytest
 from orbit_lite import DurableDict, OrbitNode, actor
 from orbit_lite.cli.main import main
 from orbit_lite.errors import InvocationFailed
+from tests.helpers.waiting import until
 
 SECRET = "Erika-Mustermann"
 
@@ -111,8 +112,7 @@ async def test_an_idle_member_erases_by_itself_when_a_day_has_passed_since_it_la
         assert holders(node)
         (tmp_path / "erased").touch()
         os.utime(tmp_path / "erased", (0, 0))
-        while not (tmp_path / "erased").stat().st_mtime:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: (tmp_path / "erased").stat().st_mtime)
         assert holders(node) == []
 
 
@@ -156,8 +156,7 @@ async def test_the_command_erases_on_all_members_and_names_one_that_is_down(node
             await stack.enter_async_context(OrbitNode(data_dir=tmp_path / name, port=0, join=[node.url], node_id=name))
             for name in "bc"
         ]
-        while len(node.consensus.core.configuration.voters) < 3:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(lambda: len(node.consensus.core.configuration.voters) >= 3)
         await node.actor(Customer, "a").rename(SECRET)
         await node.actor(Customer, "a").close()
         assert await snapshot() == {}

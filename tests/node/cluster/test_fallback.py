@@ -20,6 +20,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.cluster import fallback
 from orbit_lite.raft import RaftConfig, StoreFailed
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]  # three nodes and their callers share one core
 
@@ -61,12 +62,6 @@ class Clerk:
 
     async def work(self) -> None:
         await asyncio.sleep(0.05)
-
-
-async def until(condition: Any) -> None:
-    async with asyncio.timeout(45):  # pytest's limit would end only one of the busy tasks
-        while not condition():  # noqa: ASYNC110  # these states are no events
-            await asyncio.sleep(0.02)
 
 
 @asynccontextmanager

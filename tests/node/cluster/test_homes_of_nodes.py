@@ -27,6 +27,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
 from orbit_lite.raft import RaftConfig
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.quick
 
@@ -223,8 +224,7 @@ async def test_without_a_majority_no_actor_is_placed_and_running_ones_end_with_t
     assert isinstance(alone.directory, ReplicatedDirectory)
     with suppress(LeaseExpired):  # a busy machine may come too late
         assert await alone.actor("Lodger", mine).invoke("where") == "n1"
-    while alone.directory.has_lease or ACTIVE[mine]:  # noqa: ASYNC110  (a lease that ends is no event)
-        await asyncio.sleep(0.02)
+    await until(lambda: not alone.directory.has_lease and not ACTIVE[mine])
     with pytest.raises(LeaseExpired) as refused:
         await alone.actor("Lodger", mine).invoke("where")
     assert refused.value.executed is Executed.NO

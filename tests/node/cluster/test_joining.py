@@ -20,6 +20,7 @@ from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
 from orbit_lite.storage.raft_log import create_store
 from relay import Relay
+from tests.helpers.waiting import until
 from tests.laws.members.cluster import founded_store
 
 
@@ -41,8 +42,7 @@ def config(name: str, port: int = 0, **said: object) -> NodeConfig:
 async def addresses(node: OrbitNode, *members: OrbitNode) -> None:
     """Return when the node's configuration has the addresses of these members."""
     expected = {(member.node_id, member.url) for member in members}
-    while {(it.node_id, it.address) for it in node.consensus.core.configuration.members} != expected:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: {(it.node_id, it.address) for it in node.consensus.core.configuration.members} == expected)
 
 
 async def test_nodes_join_by_an_address_and_are_found_where_they_come_back() -> None:
@@ -82,8 +82,7 @@ async def test_a_founder_that_is_elected_while_it_asks_to_join_still_records_its
     )
 
     async def ask_late(pool: ConnectionPool, contact: str, claim: Claim) -> Verdict:
-        while not (one.consensus.get_leader() and two.consensus.get_leader()):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: one.consensus.get_leader() and two.consensus.get_leader())
         return await ask_to_join(pool, contact, claim)
 
     monkeypatch.setattr("orbit_lite.node.services.joining.ask_to_join", ask_late)
@@ -101,8 +100,7 @@ async def test_a_leader_is_not_done_before_its_address_is_committed(monkeypatch:
     move_node = RaftConsensus.move_node
     monkeypatch.setattr(RaftConsensus, "move_node", leave_early)
     async with OrbitNode(config("one", new_cluster=True)) as one:
-        while one.consensus.waits and "not committed yet" not in one.consensus.waits:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: not one.consensus.waits or "not committed yet" in one.consensus.waits)
         assert one.consensus.waits
 
 
@@ -186,8 +184,7 @@ async def test_a_start_that_fails_does_not_stand_in_the_way_of_the_next_one() ->
 @pytest.mark.slow
 async def test_a_node_that_waits_says_for_what() -> None:
     async with OrbitNode(config("one", join=["127.0.0.1:1"])) as one:
-        while "127.0.0.1:1: cannot connect" not in one.consensus.waits:  # noqa: ASYNC110  (a reason is no event)
-            await asyncio.sleep(0.01)
+        await until(lambda: "127.0.0.1:1: cannot connect" in one.consensus.waits)
         assert any("has not joined its cluster yet" in problem for problem in one.readiness().problems)
 
 
@@ -233,12 +230,10 @@ async def test_a_newcomer_finds_a_founder_that_moves_right_after_its_first_messa
     monkeypatch.setattr("orbit_lite.raft.members.peers.Peers.meet", lambda *_: asyncio.sleep(0))
     monkeypatch.setattr("orbit_lite.raft.RaftConsensus.remember_peer", lambda *_: asyncio.sleep(0))
     async with OrbitNode(config("one", new_cluster=True)) as one, OrbitNode(config("two", join=[one.url])) as two:
-        while len(two.consensus.get_cluster_nodes()) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await until(lambda: len(two.consensus.get_cluster_nodes()) >= 2, every=0)
         await one.consensus.stop()
         await one.stop()
-        while two.consensus.get_leader() is not None:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: two.consensus.get_leader() is None)
         assert one.node_id in two.consensus.store.peers()
         async with OrbitNode(config("one", new_cluster=True)) as moved:
             await addresses(two, moved, two)

@@ -21,6 +21,7 @@ from orbit_lite.node import OrbitNode
 from orbit_lite.node.backup.online import backup
 from orbit_lite.raft import Configuration, Member, RaftConfig, StoreCorrupt
 from orbit_lite.storage import import_snapshot
+from tests.helpers.waiting import until
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 
@@ -129,8 +130,7 @@ async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(c
         await node.consensus.read()
         assert cluster.lines[name].all == cluster.lines[N1].all
         await node.consensus.take_snapshot()
-    while len(one.consensus.core.configuration.voters) < 3:  # noqa: ASYNC110  # two voters survive no stop
-        await asyncio.sleep(0.02)
+    await until(lambda: len(one.consensus.core.configuration.voters) >= 3)  # two voters survive no stop
 
     for name, kind in ((N2, "deleted"), (N3, "damaged")):
         await cluster.stop(name)

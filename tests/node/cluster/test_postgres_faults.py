@@ -20,6 +20,7 @@ from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node.security.replicas import create_files
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.helpers.postgres import make_standby, url_of
+from tests.helpers.waiting import until
 from tests.node.cluster.postgres_shop import CONCURRENCY, Desk, Job
 
 pytestmark = [pytest.mark.crash, pytest.mark.real_loop, pytest.mark.usefixtures("postgres")]
@@ -102,9 +103,7 @@ class Customers:
     async def wait_for_progress(self):
         transfers = self.transfers + 30
         runs = len(self.runs) + 3 * CONCURRENCY
-        async with asyncio.timeout(PATIENCE):
-            while self.transfers < transfers or len(self.runs) < runs:  # noqa: ASYNC110  # counters have no event
-                await asyncio.sleep(0.05)
+        await until(lambda: self.transfers >= transfers and len(self.runs) >= runs, within=PATIENCE)
 
 
 @pytest.mark.timeout(1500)

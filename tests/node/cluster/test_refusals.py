@@ -15,7 +15,8 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.node.local import served_by
 from orbit_lite.node.services.actors.peer import ActorPeer
 from orbit_lite.rpc import Channel
-from tests.actors.store.postgres.faults import hurry, until
+from tests.actors.store.postgres.faults import hurry
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -74,9 +74,7 @@ async def test_a_link_of_a_node_leaves_a_stranger(start, names, link, stranger):
         witnesses.close()
         await asyncio.sleep(0.05)
     names.update(HOSTS)
-    async with asyncio.timeout(15):
-        while not await is_right():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    await until(is_right, every=0.05, within=15)
     witnesses.close()
 
 

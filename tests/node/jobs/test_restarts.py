@@ -12,6 +12,7 @@ from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
 from orbit_lite.errors import ConnectError
 from orbit_lite.node.client import nodes
 from tests import needs
+from tests.helpers.waiting import until
 
 TASKS = """
 from orbit_lite import Jobs, actor
@@ -141,7 +142,6 @@ async def test_a_launch_waits_only_for_a_node_that_the_process_has_reached(reser
 
     monkeypatch.setenv("ORBIT_ENDPOINT", node.url)
     launch = asyncio.ensure_future(new_job().launch())
-    while "retried" not in caplog.text and not launch.done():  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: "retried" in caplog.text or launch.done())
     assert launch.cancel()
     await asyncio.wait([launch])

@@ -6,7 +6,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -17,6 +16,7 @@ import pytest
 
 from orbit_lite.cli.main import main
 from tests import needs
+from tests.helpers.waiting import block_until
 
 pytestmark = [pytest.mark.repeated(by="oldest"), pytest.mark.slow, needs.django_tasks, needs.signals]
 
@@ -97,10 +97,7 @@ SERVERS = {
 }
 
 
-def wait_for(condition):
-    while not (value := condition()):
-        time.sleep(0.3)
-    return value
+wait_for = partial(block_until, every=0.3, within=None)
 
 
 class Deployment:

@@ -13,6 +13,7 @@ from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors.workflows.activation.runners import Question, Report
 from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import OrbitError
+from tests.helpers.waiting import until
 from tests.node.services.long_steps import LongStep, Nothing
 
 pytestmark = pytest.mark.real_loop
@@ -46,12 +47,6 @@ class Task:
     @workflow
     async def run(self) -> str:
         return await self.context.step("work", self.outside.work)
-
-
-async def until(is_true):
-    async with asyncio.timeout(PATIENCE):
-        while not is_true():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
 
 
 def engine_of(node):

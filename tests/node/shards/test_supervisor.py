@@ -52,6 +52,7 @@ from orbit_lite.services.connection.stream import InvocationStream
 from orbit_lite.telemetry.families import HELP
 from orbit_proto.orbit import lite
 from tests import needs
+from tests.helpers.waiting import until
 
 pytestmark = needs.unix_sockets
 
@@ -180,11 +181,6 @@ def key(kind: type, shard: int, node: str = "a", *, skip: int = 0) -> str:
     return next(
         str(one.key) for one in references if (shard_of(one, 2), Placement().place(one, hosts)) == (shard, NodeId(node))
     )
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110  # other threads and processes make it true
-        await asyncio.sleep(0.005)
 
 
 async def total(node: OrbitNode, name: str) -> float:

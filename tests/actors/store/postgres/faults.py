@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from urllib.parse import urlsplit
 
 import pytest
@@ -48,9 +46,3 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite.node.cluster.database._CHECK_INTERVAL", 0.1)
     monkeypatch.setattr("orbit_lite.actors.workflows.activation.recoveries._MIN_DELAY", 200)
     monkeypatch.setattr("orbit_lite.actors.workflows.activation.recoveries._MAX_DELAY", 200)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(45):
-        while not condition():  # noqa: ASYNC110  # the tests wait for many kinds of things
-            await asyncio.sleep(0.01)

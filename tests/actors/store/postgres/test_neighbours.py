@@ -21,9 +21,9 @@ from orbit_lite.model.records import ChangeSet
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_proto.orbit import lite
 from tests.actors.store.postgres.changes import A_ROW, ALICE, CITY, fateful_change, save, tidy
-from tests.actors.store.postgres.faults import until
 from tests.helpers.pgbouncer import pooling
 from tests.helpers.postgres import role_for
+from tests.helpers.waiting import until
 
 WRITE = "SELECT pg_logical_emit_message(true, 'test', '')::TEXT"
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"

@@ -17,7 +17,8 @@ from orbit_lite.actors.runs.reading import saved_run
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.actors.store.postgres.faults import Link, hurry, until
+from tests.actors.store.postgres.faults import Link, hurry
+from tests.helpers.waiting import until
 
 
 @dataclass

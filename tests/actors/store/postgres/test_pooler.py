@@ -20,6 +20,7 @@ from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.rows import ScanRows, SpaceChange
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.helpers.pgbouncer import Pooler, pooling
+from tests.helpers.waiting import until
 
 
 @pytest.fixture(params=["keeps prepared statements", "loses them"])
@@ -37,9 +38,7 @@ async def test_two_nodes_work_while_the_pooler_swaps_and_replaces_sessions(poole
                 await node.transact(transfer, node, "alice", "bob", 1)
                 if number % 5 == 0:
                     await asyncio.to_thread(pooler.sql, "pgbouncer", "RECONNECT")
-            async with asyncio.timeout(60):
-                while node.readiness().problems:  # noqa: ASYNC110  # a late event loop is one, for a moment
-                    await asyncio.sleep(0.05)
+            await until(lambda: not node.readiness().problems, every=0.05)
             return [await node.actor(Account, name).balance() for name in ("alice", "bob")]
 
     assert await asyncio.gather(bank(), bank()) == [[80, 20]] * 2

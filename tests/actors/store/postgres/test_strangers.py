@@ -23,8 +23,9 @@ from orbit_lite.testing.postgres import LocalPostgres
 from orbit_lite.transactions.entries import Close, encode
 from orbit_lite.transactions.participant import branch_name
 from orbit_proto.orbit import lite
-from tests.actors.store.postgres.faults import Link, hurry, until
+from tests.actors.store.postgres.faults import Link, hurry
 from tests.helpers.pgbouncer import pooling
+from tests.helpers.waiting import until
 
 begun: Counter[str] = Counter()
 ended: set[str] = set()

@@ -11,6 +11,7 @@ from orbit_lite.actors.runs.reading import saved_failures, saved_run, saved_step
 from orbit_lite.actors.threads import pool
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests.helpers.waiting import until
 
 #: Twice the default `lease_duration`.
 #: The seconds that the manual names for a silent runner.
@@ -61,8 +62,7 @@ class Cluster(MemoryCluster):
         return run
 
     async def until(self, event, count=1):
-        while self.events.count(event) < count:  # noqa: ASYNC110  # another process adds it
-            await asyncio.sleep(0.1)
+        await until(lambda: self.events.count(event) >= count, every=0.1)  # another process adds it
 
     async def work(self, seconds: float = 60) -> str:
         self.runners += [member for member in self._cluster.members if member.process is asyncio.get_running_loop()]
@@ -89,8 +89,7 @@ class Cluster(MemoryCluster):
 
     async def until_recovered(self, old):
         others = [member.actors._workflows for member in self._cluster.members if member is not old]
-        while not any(workflows.engine.recoveries.runs for workflows in others):  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+        await until(lambda: any(workflows.engine.recoveries.runs for workflows in others), every=0.1)
         await asyncio.sleep(0.1)
 
     async def drain(self, member):
@@ -100,8 +99,7 @@ class Cluster(MemoryCluster):
             await member.actors._finish_steps(100, False)
 
         task = member.process.spawn(drain())
-        while not task.done():  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+        await until(task.done, every=0.1)
 
     def home(self, key="flow"):
         reference = AddressableReference.of("Task", key)

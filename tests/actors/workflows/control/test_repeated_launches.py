@@ -9,6 +9,7 @@ import pytest
 
 from orbit_lite import ActorContext, IdempotencyKeyReused, InvocationFailed, Jobs, actor, workflow
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -194,8 +195,7 @@ async def test_a_chain_outlasts_retries_and_restarts_and_ends_when_it_is_cancell
     run = await shop.digest.launch(1)
     await asyncio.sleep(600)
     await node.restart()
-    while len(shop.begun) < 4:  # noqa: ASYNC110
-        await asyncio.sleep(1)
+    await until(lambda: len(shop.begun) >= 4, every=1)
     await asyncio.sleep(150)  # it has launched the next run
     await run.cancel()
     await asyncio.sleep(HOUR)

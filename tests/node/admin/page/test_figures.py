@@ -20,6 +20,7 @@ from orbit_lite.model import AddressableReference
 from tests import needs
 from tests.helpers.browser import CHROMIUM, Browser
 from tests.helpers.namespaces import why_not
+from tests.helpers.waiting import until
 from tests.node.admin.page.visitor import Visitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
@@ -246,8 +247,7 @@ async def test_without_a_majority_the_headline_names_the_dead_nodes(visitor, tmp
         for node in victims:
             stack.push_async_callback(node.kill)
             await node.start()
-        while len(own.consensus.status().configuration.voters) < 3:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(lambda: len(own.consensus.status().configuration.voters) >= 3, every=0.05)
         await visitor.open(own.http_url)
         await visitor.sees("#headline", "All 3 nodes work.")
         for node in victims:
@@ -308,8 +308,7 @@ async def test_on_raft_a_killed_node_that_is_removed_was_lost(visitor, tmp_path)
         await visitor.open(own.http_url)
         await visitor.sees("#headline", "Both nodes work.")
         await killed.kill()
-        while own._visibility.recent.chronicle._lost != {"b"}:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(lambda: own._visibility.recent.chronicle._lost == {"b"})
         assert await asyncio.to_thread(main, ["raft", "remove", "b", "-e", own.url]) == 0
         await visitor.sees("#events", "b was lost")
 

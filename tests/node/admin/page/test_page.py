@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from asyncio import sleep, to_thread
+from asyncio import to_thread
 from dataclasses import dataclass
 from importlib import resources
 from pathlib import Path
@@ -17,6 +17,7 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import current_call
 from orbit_lite.security.signing.tools import can_sign
 from tests.helpers import browser
+from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import EVIL
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")]
@@ -183,8 +184,7 @@ async def test_ended_runs_are_not_shown_as_waiting_and_hide_no_run_that_waits(tm
         for _ in range(10):
             await node.actor(Nap, "short").take(0)
         run = await node.launch(node.actor(Nap, "long").take, 30)  # it wakes after the ended ones are deleted
-        while await run.status() != "waiting":  # noqa: ASYNC110
-            await sleep(0.01)
+        await until_status(run, "waiting")
         rows = await to_thread(_read_waiting, node.http_url)
         assert [row.partition(": ")[0] for row in rows] == ["Nap:long wakes a waiting run"]
 

@@ -14,6 +14,7 @@ from orbit_lite.node.admin.page.actions import as_operator
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
 from tests.helpers.browser import CHROMIUM, Browser
+from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import Visitor, shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
@@ -112,11 +113,6 @@ def serve(**settings):
     return OrbitNode(port=0, http_port=0, actors=[Invoice], **settings)
 
 
-async def until(run, status):
-    while await run.status() != status:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
-
-
 async def orbit(node, *words):
     return await asyncio.to_thread(main, [*words, "-e", node.url])
 
@@ -140,13 +136,13 @@ async def open_signed_in(visitor, url):
 async def with_parked_calls_and_a_paused_run(outside, **settings):
     """Yield a node and a run. A retry of any of its calls would succeed, and the run would pay if it were resumed."""
     async with serve(**settings) as node:
-        await until(await node.launch(node.actor(Invoice, "a").pay, id="rent"), "waiting")
+        await until_status(await node.launch(node.actor(Invoice, "a").pay, id="rent"), "waiting")
     outside.first_step = "verify"
     outside.is_down = True
     async with serve(**settings) as node:
         await node.actor(Invoice, "a").approve()
         run = await node.launch(node.actor(Invoice, "a").pay, id="rent")
-        await until(run, "paused")
+        await until_status(run, "paused")
         await node.actor(Invoice, 7).plan("-first 'one'")
         await node.actor(Invoice, "b").plan("second")
         await node.actor(Invoice, "b").plan("third")
@@ -217,13 +213,13 @@ async def test_where_nobody_can_sign_in_the_pages_commands_do_the_same(visitor, 
 async def test_a_parked_call_shows_beside_many_paused_runs_which_link_to_their_pages(visitor, outside, place):
     async with serve(**place) as node:
         for number in range(100):
-            await until(await node.launch(node.actor(Invoice, number).pay, id="rent"), "waiting")
+            await until_status(await node.launch(node.actor(Invoice, number).pay, id="rent"), "waiting")
     outside.first_step = "verify"
     outside.is_down = True
     async with serve(**place) as node:
         for number in range(100):
             await node.actor(Invoice, number).approve()
-            await until(await node.launch(node.actor(Invoice, number).pay, id="rent"), "paused")
+            await until_status(await node.launch(node.actor(Invoice, number).pay, id="rent"), "paused")
         await visitor.open(node.http_url)
         await visitor.sees("#trouble", "100 runs are paused.")
         assert await visitor.texts("#trouble") == ["100 runs are paused."]

@@ -18,6 +18,7 @@ from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Ro
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.security.signing.tools import can_sign
 from tests.helpers.browser import CHROMIUM, Browser
+from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import Visitor, shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
@@ -107,11 +108,6 @@ async def fail(node, key, run_id):
         await run.result()
 
 
-async def until(run, status):
-    while await run.status() != status:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
-
-
 @needs_bash
 async def test_the_headline_leads_to_a_failed_run_whose_command_retries_it(visitor, tmp_path, monkeypatch):
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Order]) as node:
@@ -162,7 +158,7 @@ async def test_a_run_is_found_by_its_id_and_followed(visitor, tmp_path):
 
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Order]) as node:
         for key, run_id in (("a", "twice"), ("b", "twice"), (7, ODD)):
-            await until(await node.launch(node.actor(Order, key).deliver, id=run_id), "waiting")
+            await until_status(await node.launch(node.actor(Order, key).deliver, id=run_id), "waiting")
         await visitor.open(node.http_url)
         await find("never")
         await visitor.sees("#runs-note", "There is no such run")
@@ -188,7 +184,7 @@ async def test_a_run_is_found_by_its_id_and_followed(visitor, tmp_path):
 async def test_an_operator_sees_values_and_retries_resumes_and_cancels(visitor, tmp_path, monkeypatch):
     settings = {"port": 0, "http_port": 0, "data_dir": tmp_path, "actors": [Order], **SECURE}
     async with OrbitNode(**settings) as node:
-        await until(await node.launch(node.actor(Order, "b").deliver, id="late"), "waiting")
+        await until_status(await node.launch(node.actor(Order, "b").deliver, id="late"), "waiting")
     monkeypatch.setenv(FIRST_STEP, "unload")
     async with OrbitNode(**settings) as node:
         await node.actor(Order, "b").sign()

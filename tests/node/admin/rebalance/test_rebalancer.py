@@ -20,6 +20,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.directory import Placement, cold_start
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.admin import rebalance as rebalancing
+from tests.helpers.waiting import until
 
 NODES = [NodeId("old"), NodeId("new")]
 KEYS = [f"k{number}" for number in range(12)]
@@ -173,8 +174,7 @@ async def test_a_move_waits_for_a_transaction_and_waiting_calls_follow_the_actor
         await is_locked.wait()
         calls = [way.actor(Tally, key).where() for way in (old, new, client)]
         waiting = asyncio.gather(*calls, streamed(old), streamed(client), old.transact(tally.where))
-        while getattr(old.actors.view(reference), "mailbox_depth", 0) < 6:  # noqa: ASYNC110  # no event tells it
-            await asyncio.sleep(0)
+        await until(lambda: getattr(old.actors.view(reference), "mailbox_depth", 0) >= 6, every=0)
         move = asyncio.create_task(old.actors.move([reference]))
         may_end.set()
         assert (await transaction, await waiting) == ("old", ["new"] * 6)

@@ -15,6 +15,7 @@ from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.node.admin.doctor.checks import Verdict, examine
 from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from tests import needs
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.quick, pytest.mark.pypy]
 
@@ -134,8 +135,7 @@ async def test_doctor_timeline_and_metrics_name_the_method_of_a_task(lines, pyte
         pytest.skip("uvloop does not show whose task runs")
     async with OrbitNode(port=0, node_id="one", actors=[Slow]) as node:
         await node.actor(Slow, "a").in_task()
-        while not all(stall.has_ended for stall in node._examiner.stalls.recent):  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: all(stall.has_ended for stall in node._examiner.stalls.recent))
         [finding] = [one for one in examine(await see(node.url, 30)) if "Slow.in_task" in one.evidence]
         _, events = await DiagnosisClient(node.pool.channel(node.url)).events()
         stalls = [sample.labels for sample in node.samples() if sample.name == "orbit_loop_stall_seconds"]

@@ -12,6 +12,7 @@ import pytest
 from orbit_lite import AddressableReference, OrbitNode, actor
 from orbit_lite.errors import ClusterError
 from orbit_lite.node.admin.status.administration import Administration
+from tests.helpers.waiting import until
 
 ALICE = AddressableReference.of("HeldAccount", "alice")
 
@@ -56,8 +57,7 @@ async def test_any_node_tells_what_holds_an_actor_and_frees_it(nodes: tuple[Orbi
     running = asyncio.create_task(one.transact(hold, id="order-77"))
     await holds.wait()
     waiting = asyncio.create_task(two.actor("HeldAccount", "alice").invoke("credit", 1))
-    while not one.actors.snapshot()[0].mailbox_depth:  # noqa: ASYNC110  # the call comes from elsewhere
-        await asyncio.sleep(0)
+    await until(lambda: one.actors.snapshot()[0].mailbox_depth, every=0)  # the call comes from elsewhere
     report = await asked(two).actor(ALICE)
     assert report.view is not None
     assert (report.home, report.view.state, report.view.transaction) == ("(default:one)", "locked", "order-77")

@@ -36,6 +36,7 @@ from orbit_lite.rpc import (
 from orbit_lite.services import ActorsService
 from orbit_proto.orbit import lite
 from tests import needs
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -262,8 +263,7 @@ async def test_the_callers_deadline_ends_the_method(channel: Channel, host: Host
 
 async def test_a_caller_that_gives_up_ends_the_method(channel: Channel, host: Host) -> None:
     calling = asyncio.create_task(call(channel, "wait"))
-    while not host.seen:  # noqa: ASYNC110  # the network has no event
-        await asyncio.sleep(0.001)
+    await until(lambda: host.seen, every=0.001)
     assert not host.was_cancelled.is_set()
     calling.cancel()
     await host.was_cancelled.wait()

@@ -9,6 +9,7 @@ import pytest
 from orbit_lite import OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors import ActorConfig
 from orbit_lite.errors import DrainingError
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -27,8 +28,7 @@ class Work:
 
     async def launch_long(self, node):
         await node.launch(node.actor(Jobs, "busy").work, "long", id="long")
-        while not self.begun:  # noqa: ASYNC110  # a thread appends
-            await asyncio.sleep(0.01)
+        await until(lambda: self.begun)  # a thread appends
 
 
 @dataclass
@@ -68,8 +68,7 @@ def settings(request, tmp_path):
 
 async def begin_drain(node):
     draining = asyncio.create_task(node.drain(PATIENCE))
-    while not node.actors._workflows.engine.is_draining:  # noqa: ASYNC110  # it has no event
-        await asyncio.sleep(0.01)
+    await until(lambda: node.actors._workflows.engine.is_draining)
     return draining
 
 
