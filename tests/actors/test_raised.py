@@ -20,6 +20,7 @@ from orbit_lite.errors import InvocationFailed, Status, TransactionAborted
 from orbit_lite.rpc import Metadata
 from orbit_lite.rpc.wire import errors as rpc_errors
 from orbit_lite.testing import MemoryNode
+from tests.helpers.bank import Balance
 
 pytestmark = pytest.mark.pypy
 
@@ -110,14 +111,9 @@ class TooLate(Exception):
 ERRORS = [CardExpired("03/20"), TooMuch(Decimal(5)), TooLate(hours=2)]
 
 
-@dataclass
-class Takings:
-    cents: int = 0
-
-
 @actor("Till", errors=[PaymentError, TooMuch, TooLate])
 class Till:
-    state: Takings
+    state: Balance
 
     async def pay(self, number: int) -> None:
         raise ERRORS[number]

@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 from collections.abc import AsyncGenerator, Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -41,6 +41,7 @@ from orbit_lite.model import (
     NodeId,
 )
 from orbit_lite.telemetry.metrics import OTHER_METHOD
+from tests.helpers.bank import Account
 from tests.helpers.waiting import settle
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
@@ -357,19 +358,6 @@ async def test_a_call_that_another_node_did_not_take_is_tried_again(host: Host, 
         with pytest.raises(type(error)):
             await calling
     assert len(there.sent) == times
-
-
-@dataclass
-class Balance:
-    cents: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Balance
-
-    async def get(self) -> int:
-        return self.state.cents
 
 
 async def test_a_call_of_an_actor_that_keeps_state_waits_for_its_new_home(host: Host) -> None:

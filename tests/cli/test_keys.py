@@ -2,7 +2,6 @@
 
 import asyncio
 import shlex
-from dataclasses import dataclass
 
 import pytest
 
@@ -10,11 +9,7 @@ from orbit_lite import OrbitNode, actor
 from orbit_lite.model import AddressableReference, KeyKind
 from orbit_lite.node.admin.data.standstill import _retry_command
 from orbit_lite.security.signing.tools import can_sign
-
-
-@dataclass
-class Count:
-    value: int = 0
+from tests.helpers.counter import Count
 
 
 @actor("Counter")

@@ -18,6 +18,7 @@ from orbit_lite import (
     retryable,
     workflow,
 )
+from tests.helpers.bank import Account, Balance
 from tests.helpers.waiting import until
 
 
@@ -41,20 +42,6 @@ async def until_acquainted(*nodes):
     for node in nodes:
         while sum(view.is_active for view in node.directory.members()) < len(nodes):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
-
-
-@dataclass
-class Balance:
-    cents: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
 
 async def test_a_scheduled_call_that_fails_after_a_change_on_another_node_is_parked(make_node):

@@ -13,22 +13,14 @@ import pytest
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node import OrbitNode
+from tests.helpers.bank import Balance, Funds
 
 pytestmark = pytest.mark.quick
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("DurableAccount")
-class Account:
-    state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
+class Account(Funds):
+    pass
 
 
 @dataclass

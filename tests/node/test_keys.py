@@ -1,17 +1,11 @@
 """On every store, keys and call ids belong to one actor."""
 
-from dataclasses import dataclass
-
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.rpc import Channel
 from orbit_proto.orbit import lite
-
-
-@dataclass
-class Count:
-    value: int = 0
+from tests.helpers.counter import Count
 
 
 @actor("Counter")

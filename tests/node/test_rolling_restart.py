@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ import pytest
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.model import Json, NodeId
 from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
+from tests.helpers.counter import Counter
 from tests.helpers.waiting import until
 
 KEYS = [f"k{number}" for number in range(8)]
@@ -84,33 +84,19 @@ async def test_a_rolling_restart_under_load_loses_no_call(reserve_port: Callable
         await node.stop()
 
 
-@dataclass
-class Total:
-    amount: int = 0
-
-
-@actor("Till")
-class Till:
-    state: Total
-
-    async def add(self) -> int:
-        self.state.amount += 1
-        return self.state.amount
-
-
 async def test_a_node_that_drains_stays_in_consensus_until_its_clients_transactions_have_ended(tmp_path: Path) -> None:
     async with (
-        OrbitNode(port=0, data_dir=tmp_path / "home", actors=[Till]) as home,
+        OrbitNode(port=0, data_dir=tmp_path / "home", actors=[Counter]) as home,
         OrbitNode(port=0, data_dir=tmp_path / "coordinator", join=[home.url]) as coordinator,
         OrbitClient(coordinator.url) as client,
     ):
         drains = []
 
         async def add_to_both() -> int:
-            await client.actor(Till, "a").add()
+            await client.actor(Counter, "a").add()
             drains.append(asyncio.create_task(coordinator.drain()))
             await asyncio.wait(drains, timeout=0.5)  # as far as it gets
-            return await client.actor(Till, "b").add()
+            return await client.actor(Counter, "b").add()
 
         assert await client.transact(add_to_both, timeout=20) == 1
         assert [(await drain).completed for drain in drains] == [True]

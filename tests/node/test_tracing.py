@@ -6,7 +6,6 @@ import io
 import json
 import logging
 from collections import defaultdict
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -15,20 +14,16 @@ import pytest
 from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite.telemetry import tracing
 from orbit_lite.telemetry.logs import JsonFormatter
+from tests.helpers.bank import Balance
 
 pytest.importorskip("opentelemetry.sdk")
 
 _log = logging.getLogger("test.till")
 
 
-@dataclass
-class Total:
-    cents: int = 0
-
-
 @actor("Till")
 class Till:
-    state: Total
+    state: Balance
 
     async def add(self, cents: int) -> int:
         _log.warning("adds")

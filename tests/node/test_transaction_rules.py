@@ -28,6 +28,7 @@ from orbit_lite import (
 from orbit_lite.errors import AddressableNotFound, DrainingError
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.rpc import Unavailable
+from tests.helpers.bank import Balance
 
 #: The effects outside the cluster.
 EFFECTS = Counter()
@@ -47,11 +48,6 @@ async def meet(name):
     EFFECTS[name] += 1
     while EFFECTS[name] < 2:  # noqa: ASYNC110
         await asyncio.sleep(0.005)
-
-
-@dataclass
-class Balance:
-    cents: int = 0
 
 
 @actor("Account", errors=[OrbitError])

@@ -3,36 +3,22 @@
 import asyncio
 import itertools
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 from uuid import uuid4
 
 import pytest
 
-from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, TransactionAborted, actor
+from orbit_lite import InvocationFailed, OrbitClient, OrbitNode, TransactionAborted, actor
 from orbit_lite.actors.transactions import locks
 from orbit_lite.actors.turns.scope import current_scope
 from orbit_lite.errors import Executed, ParseError
+from tests.helpers.bank import Funds
 from tests.helpers.waiting import settle
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("Account")
-class Account:
-    state: Balance
-    context: ActorContext
-
+class Account(Funds):
     def __init__(self, tasks):
         self._tasks = tasks
-
-    async def add(self, cents: int) -> int:
-        if self.state.cents + cents < 0:
-            raise InvocationFailed.because("insufficient funds")
-        self.state.cents += cents
-        return self.state.cents
 
     async def hang(self) -> None:
         self.state.cents += 1

@@ -12,32 +12,15 @@ from typing import Any
 import pytest
 
 from orbit_lite import AddressableReference, InvocationFailed, NodeId, OrbitNode, actor
+from orbit_lite.cli.demo.bank import Account
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, TimeoutError, TransactionAborted
 from orbit_lite.model import Prepare, TransactionId, TransactionOperation
 from orbit_lite.rpc import Channel, Deadline, deadline_scope
 from orbit_lite.services import AdminClient, GrpcTransactionMessageSender
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.repeated(by="variants")
-
-
-@dataclass
-class Count:
-    value: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Count
-
-    async def credit(self, cents: int) -> int:
-        self.state.value += cents
-        return self.state.value
-
-    async def debit(self, cents: int) -> None:
-        if cents > self.state.value:
-            raise InvocationFailed.because("insufficient funds")
-        self.state.value -= cents
 
 
 @actor("Stock")

@@ -1,6 +1,5 @@
 """An operation reaches the partner's actor that it names, whatever the kind of its key."""
 
-from dataclasses import dataclass
 from datetime import timedelta
 
 import pytest
@@ -10,23 +9,10 @@ from orbit_lite.errors import Executed
 from orbit_lite.model import Commit, Int32Key, KeyKind, Prepare, TransactionId, TransactionOperation
 from orbit_lite.services.transactions import sender
 from orbit_lite.services.transactions.key_kinds import kinds_metadata
+from tests.helpers.bank import Account
 from tests.helpers.waiting import until
 
 KEYS = [7, Int32Key(7), "7", None, "no-key", "07", -7]
-
-
-@dataclass
-class Balance:
-    cents: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
 
 @actor("Numbered", key=KeyKind.INT32)

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import Counter
-from dataclasses import dataclass
 
 import pytest
 
@@ -10,14 +9,10 @@ from orbit_lite import InvocationFailed, OverloadedError, WorkflowCancelled, act
 from orbit_lite.actors.backlog import admission, pacing
 from orbit_lite.errors import Executed
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.counter import Count
 
 KINDS = ["call", "transaction", "method", "function"]
 begun = Counter()
-
-
-@dataclass
-class Count:
-    taken: int = 0
 
 
 @actor("Stock", mailbox_size=3)
@@ -27,8 +22,8 @@ class Stock:
     async def take(self, seconds: float) -> int:
         begun["take"] += 1
         await asyncio.sleep(seconds)
-        self.state.taken += 1
-        return self.state.taken
+        self.state.value += 1
+        return self.state.value
 
     async def ring(self) -> None:
         begun["ring"] += 1

@@ -1,13 +1,13 @@
 """Callers see and stop a run whose step waits for a hot actor."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import actor, workflow
 from orbit_lite.errors import RunNotFound
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.counter import Count
 
 pytestmark = pytest.mark.quick
 
@@ -18,22 +18,17 @@ async def note(text: str) -> None:
     notes.append(text)
 
 
-@dataclass
-class Count:
-    taken: int = 0
-
-
 @actor("Shop")
 class Shop:
     state: Count
 
     async def take(self, count: int = 1, seconds: float = 0) -> int:
         await asyncio.sleep(seconds)
-        self.state.taken += count
-        return self.state.taken
+        self.state.value += count
+        return self.state.value
 
     async def buy(self) -> None:
-        self.state.taken += 1
+        self.state.value += 1
         await self.context.actor(Shop, "stock").take()
 
     @workflow

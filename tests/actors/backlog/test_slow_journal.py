@@ -1,7 +1,6 @@
 """While its node has its lease, accepted work outwaits the placements, claims and commits that are ahead of it."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
@@ -13,6 +12,7 @@ from orbit_lite.actors.store.journal import Journal
 from orbit_lite.directory.replicated.directory import PlacementUnavailable, ReplicatedDirectory
 from orbit_lite.node import NodeConfig
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until
 
 READERS = 24
@@ -44,11 +44,6 @@ async def newsletter_with_timeout() -> None:
 @jobs.job
 def send_from_thread() -> None:
     send.launch_sync(0)
-
-
-@dataclass
-class Count:
-    value: int = 0
 
 
 @actor("Planner")

@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 from collections import Counter
-from dataclasses import dataclass
 
 import pytest
 
@@ -15,6 +14,7 @@ from orbit_lite.actors.workflows.control.actor_runs import runs_in
 from orbit_lite.actors.workflows.control.operations import Operations
 from orbit_lite.model.records import RUNNING_RUN_DUES
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.counter import Count
 
 #: By order, when its step has last begun.
 begun = {}
@@ -37,18 +37,13 @@ async def fail_once(number: int) -> None:
         raise ConnectionError
 
 
-@dataclass
-class Count:
-    taken: int = 0
-
-
 @actor("Stock")
 class Stock:
     state: Count
 
     async def take(self) -> None:
         await asyncio.sleep(5)
-        self.state.taken += 1
+        self.state.value += 1
 
 
 @actor("Order")

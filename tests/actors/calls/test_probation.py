@@ -1,7 +1,6 @@
 """What an attempt does that finds the open mark of a lost one. tests/cli/node/test_blocked.py has real crashes."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
@@ -17,11 +16,7 @@ from orbit_lite.model.retries import GIVEN_UP
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.settings.known_folders import crash_file
 from orbit_lite.testing import MemoryNode, virtual_time
-
-
-@dataclass
-class Count:
-    value: int = 0
+from tests.helpers.counter import Count
 
 
 @actor("Job")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -14,6 +13,7 @@ from orbit_lite.actors.call import ActorCall
 from orbit_lite.actors.mailbox import Mailbox
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference
+from tests.helpers.counter import Count
 
 Host = Callable[..., ActorSystem]
 
@@ -54,11 +54,6 @@ def test_readers_that_waited_behind_a_writer_begin_together() -> None:
     assert mailbox.finish(writer) is readers[0]
     assert [mailbox.next_reader() for _ in range(3)] == [readers[1], readers[2], None]
     assert mailbox.depth == 0
-
-
-@dataclass
-class Shelf:
-    books: int = 0
 
 
 @actor("Library")
@@ -104,20 +99,20 @@ async def test_a_reader_that_gives_up_keeps_nobody_from_running(host: Host) -> N
 
 @actor("Archive")
 class Archive:
-    state: Shelf
+    state: Count
 
     async def add(self) -> int:
-        self.state.books += 1
-        return self.state.books
+        self.state.value += 1
+        return self.state.value
 
     @read_only
     async def count(self) -> int:
-        return self.state.books
+        return self.state.value
 
     @read_only
     async def steal(self) -> int:
-        self.state.books -= 1
-        return self.state.books
+        self.state.value -= 1
+        return self.state.value
 
 
 async def test_a_read_only_method_that_changes_the_state_fails_and_changes_nothing(host: Host, records: Any) -> None:

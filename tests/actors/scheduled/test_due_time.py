@@ -1,21 +1,16 @@
 """A repeating call keeps its `due_time()` while that round is retried. Otherwise the next time has its own."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor, due_time, retryable
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.counter import Count
 
 pytestmark = pytest.mark.real_loop
 
 HOUR = 3600
-
-
-@dataclass
-class Count:
-    count: int = 0
 
 
 @actor("Account")
@@ -23,7 +18,7 @@ class Account:
     state: Count
 
     async def charge(self) -> None:
-        self.state.count += 1
+        self.state.value += 1
 
 
 @actor("Billing")

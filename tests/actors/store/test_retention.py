@@ -1,11 +1,10 @@
 """The result of a transaction whose id a user has chosen is kept for a day, in every store."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import OrbitNode, TransactionInDoubt, actor
+from orbit_lite import OrbitNode, TransactionInDoubt
 from orbit_lite.actors.store.answers import LASTING, RESTORED_LASTING
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
@@ -14,6 +13,7 @@ from orbit_lite.actors.store.postgres.upkeep import Upkeep
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet, NestedTransaction
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.bank import Account
 
 HOUR = 3_600_000
 ALICE, BOB = (AddressableReference.of("Account", name) for name in ("alice", "bob"))
@@ -115,20 +115,6 @@ async def test_a_result_still_lasts_after_the_move_to_a_database(connect):
     await move_records(store.database, log, machine, "group")
     await InDatabase(records, store).wait(24 * HOUR)
     assert await known(records, "chosen") == ["chosen"]
-
-
-@dataclass
-class Balance:
-    cents: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
 
 @virtual_time

@@ -2,20 +2,15 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, workflow
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests.helpers.bank import Balance
 
 #: With so many keys, the actors of a test live on the coordinator's node and on others.
 KEYS = range(6)
-
-
-@dataclass
-class Balance:
-    cents: int = 0
 
 
 @actor("Account")

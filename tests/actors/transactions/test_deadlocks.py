@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -12,6 +11,7 @@ import pytest
 from orbit_lite.actors import ActorContext, ActorSystem, actor, read_only
 from orbit_lite.errors import ConfigurationError, DeadlockError, Executed
 from orbit_lite.model import AddressableReference
+from tests.helpers.counter import Count
 
 if TYPE_CHECKING:
     from tests.actors.transactions.cluster import Cluster as World
@@ -37,22 +37,17 @@ class Friend:
 LOST = "DeadlockError True"
 
 
-@dataclass
-class Count:
-    calls: int = 0
-
-
 @actor("Counter")
 class Counter:
     state: Count
     context: ActorContext
 
     async def add(self, *others: str) -> int:
-        self.state.calls += 1
+        self.state.value += 1
         await asyncio.sleep(0.01)
         if others:
             await self.context.actor(Counter, others[0]).add(*others[1:])
-        return self.state.calls
+        return self.state.value
 
 
 async def timed(work: Awaitable[Any]) -> tuple[Any, float]:

@@ -20,6 +20,7 @@ from orbit_lite.actors.proxy import proxy_to
 from orbit_lite.actors.transactions.driver import LocalRun
 from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, LeaseExpired, StateUnavailable
 from orbit_lite.model import AddressableReference, InvocationRequest, Json
+from tests.helpers.bank import Funds
 
 if TYPE_CHECKING:
     from tests.actors.transactions.cluster import Cluster as World
@@ -34,18 +35,8 @@ class Balance:
 
 
 @actor("Account")
-class Account:
+class Account(Funds):
     state: Balance
-    context: ActorContext
-
-    async def add(self, cents: int) -> int:
-        if self.state.cents + cents < 0:
-            raise InvocationFailed.because("insufficient funds")
-        self.state.cents += cents
-        return self.state.cents
-
-    async def get(self) -> int:
-        return self.state.cents
 
     async def send(self, target: str, cents: int) -> int:
         """Do as `pay`, but atomically by itself."""

@@ -3,12 +3,12 @@
 import asyncio
 import logging
 from collections import Counter
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import ActorContext, ConnectError, InvocationFailed, OrbitError, actor, workflow
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests.helpers.counter import Count
 
 #: How often each method has begun, by its name.
 BEGUN = Counter()
@@ -16,24 +16,19 @@ BEGUN = Counter()
 FOREIGN = []
 
 
-@dataclass
-class Count:
-    parcels: int = 0
-
-
 class Counting:
     state: Count
     context: ActorContext
 
     async def count(self) -> int:
-        return self.state.parcels
+        return self.state.value
 
     async def node(self) -> str:
         return asyncio.get_running_loop().name
 
     def _add(self, method):
         BEGUN[method] += 1
-        self.state.parcels += 1
+        self.state.value += 1
 
     def _next(self, cls):
         return self.context.actor(cls, self.context.key)

@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import pytest
 
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryNode, virtual_time
-
-
-@dataclass
-class Balance:
-    cents: int = 0
+from tests.helpers.bank import Balance
 
 
 @actor("Payer")

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-from dataclasses import dataclass
 
 import pytest
 
@@ -11,25 +10,7 @@ from orbit_lite.actors.call_ids import call_ids
 from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed
 from orbit_lite.model import AddressableReference, InvocationRequest
 from orbit_lite.testing import MemoryNode
-
-
-@dataclass
-class Balance:
-    cents: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Balance
-
-    async def add(self, cents: int) -> int:
-        if self.state.cents + cents < 0:
-            raise InvocationFailed.because("insufficient funds")
-        self.state.cents += cents
-        return self.state.cents
-
-    async def get(self) -> int:
-        return self.state.cents
+from tests.helpers.bank import Account
 
 
 @actor("Teller")

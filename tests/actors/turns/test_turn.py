@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.actors import ActorContext, ActorRef, ActorSystem, actor
+from orbit_lite.actors import ActorRef, ActorSystem, actor
 from orbit_lite.actors.call import current_call
 from orbit_lite.errors import (
     CommitRefused,
@@ -23,6 +23,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json
 from orbit_lite.model.records import Life
+from tests.helpers.bank import Funds
 
 if TYPE_CHECKING:
     from tests.actors.memory_records import MemoryRecords
@@ -41,21 +42,13 @@ class Balance:
 
 
 @actor("Account")
-class Account:
+class Account(Funds):
     state: Balance
-    context: ActorContext
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
     async def debit(self, cents: int) -> int:
         if cents > self.state.cents:
             raise InvocationFailed.because("insufficient funds")
         self.state.cents -= cents
-        return self.state.cents
-
-    async def get(self) -> int:
         return self.state.cents
 
     async def fail(self, replace: bool = False) -> None:

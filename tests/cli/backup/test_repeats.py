@@ -4,13 +4,13 @@
 
 import asyncio
 import time
-from dataclasses import dataclass
 from types import SimpleNamespace
 
 import pytest
 
 from orbit_lite import ActorContext, Jobs, OrbitNode, Queue, WorkflowCancelled, actor, workflow
 from orbit_lite.node.admin.data import repeats
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until, until_status
 
 #: The effects outside the cluster.
@@ -32,14 +32,9 @@ async def transfer() -> None:
     await pay("job")
 
 
-@dataclass
-class Notes:
-    count: int = 0
-
-
 @actor("Payout")
 class Payout:
-    state: Notes
+    state: Count
     context: ActorContext
 
     @workflow
@@ -76,8 +71,8 @@ class Payout:
         await pay("reminder")
 
     async def note(self, count: int) -> int:
-        self.state.count += count
-        return self.state.count
+        self.state.value += count
+        return self.state.value
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,6 @@ import asyncio
 import shutil
 import stat
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -21,6 +20,7 @@ from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import fingerprint
 from orbit_proto.orbit import lite
+from tests.helpers.bank import Balance
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
@@ -34,14 +34,9 @@ async def gate() -> None:
         await asyncio.sleep(0.02)
 
 
-@dataclass
-class Book:
-    cents: int = 0
-
-
 @actor("Account")
 class Account:
-    state: Book
+    state: Balance
     book: DurableList[str]
     context: ActorContext
 

@@ -17,6 +17,7 @@ from orbit_lite.raft import Configuration, HardState, Member, RaftConfig
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import SqliteLogStore, describe
 from orbit_lite.storage.raft_log import create_store
+from tests.helpers.machines import Ledger
 
 Orbit = Callable[..., Any]
 
@@ -338,21 +339,6 @@ def test_a_node_process_leads_and_others_join(  # noqa: PLR0917  # fixtures
         process.terminate()
     for process in processes:
         assert process.wait(timeout=20) == 0
-
-
-class Ledger:
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return b"%d" % len(self.lines)
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
 
 
 async def _keep(config: NodeConfig, line: bytes) -> list[bytes]:

@@ -12,7 +12,6 @@ import signal
 import sys
 import threading
 from contextlib import contextmanager
-from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 import pytest
@@ -25,6 +24,7 @@ from orbit_lite.cli.asking import remote
 from orbit_lite.cli.data import transfer as _transfer
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.testing.postgres import LocalPostgres
+from tests.helpers.counter import Count
 
 LINES = (
     '{"type":"Note","key":"é 🦊","version":3,"state":{"text":"a\u2028b"}}\n'
@@ -250,11 +250,6 @@ def test_a_database_exports_without_a_node(orbit, file, database_url):
     with running(state=database_url) as endpoint:
         orbit("actors", "import", file, endpoint)
     assert actors_in(orbit("actors", "export", "--state", database_url).out) == actors_in(LINES)
-
-
-@dataclass
-class Count:
-    value: int = 0
 
 
 @actor("Counter")

@@ -5,14 +5,14 @@ import json
 import os
 import subprocess
 import sys
-from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import OrbitNode, actor
+from orbit_lite import OrbitNode
 from orbit_lite.errors import OrbitError
 from orbit_lite.security.signing.tools import can_sign
 from tests import needs
+from tests.helpers.counter import Counter
 
 SERVE = ("serve", "--no-config", "-p", "0", "-H", "off")
 BANK = ("--json", "--actors", "orbit_lite.cli.demo.bank")
@@ -26,19 +26,6 @@ jobs = Jobs("shop")
 def pay() -> None:
     pass
 """
-
-
-@dataclass
-class Count:
-    value: int = 0
-
-
-@actor("Counter")
-class Counter:
-    state: Count
-
-    async def add(self) -> None:
-        self.state.value += 1
 
 
 @pytest.mark.parametrize(

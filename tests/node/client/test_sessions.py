@@ -8,7 +8,6 @@ import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -18,22 +17,12 @@ from orbit_lite.errors import ConnectError, TimeoutError
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 from tests import needs
+from tests.helpers.bank import Funds
 from tests.helpers.waiting import until
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("Account")
-class Account:
-    state: Balance
-
-    async def add(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
-
+class Account(Funds):
     async def thread(self) -> int:
         return threading.get_ident()
 

@@ -2,29 +2,24 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import OrbitNode, actor, read_only
 from orbit_lite.model import AddressableReference
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 
 
-@dataclass
-class Numbers:
-    last: int = 0
-
-
 @actor("Durable")
 class Durable:
-    state: Numbers
+    state: Count
 
     async def draw(self) -> int:
-        self.state.last += 1
-        return self.state.last
+        self.state.value += 1
+        return self.state.value
 
 
 @actor("Stateless")

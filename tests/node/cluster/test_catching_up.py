@@ -17,6 +17,7 @@ from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import OrbitError, StateUnavailable
 from orbit_lite.node.cluster.database import PostgresStorage
 from orbit_lite.raft import RaftConfig
+from tests.helpers.bank import Funds
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -53,12 +54,8 @@ class Balance:
 
 
 @actor("Account")
-class Account:
+class Account(Funds):
     state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
 
 @actor("Greeter")

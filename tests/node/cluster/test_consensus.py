@@ -20,22 +20,8 @@ from orbit_lite.raft import MachineMissing, NotLeader, RaftConfig
 from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
 from orbit_proto.orbit import lite
+from tests.helpers.machines import Ledger
 from tests.helpers.waiting import until
-
-
-class Ledger:
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return b"%d" % len(self.lines)
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
 
 
 class Cluster:

@@ -17,16 +17,12 @@ from orbit_lite.model import AddressableReference, TransactionOperation
 from orbit_lite.node.admin.status.administration import Administration
 from orbit_lite.node.services.transactions.participation import TransactionPeers
 from orbit_lite.testing.postgres import LocalPostgres
+from tests.helpers.bank import Balance
 
 pytestmark = pytest.mark.repeated(by="interop")
 
 ALICE = AddressableReference.of("Purse", "alice")
 BOB = AddressableReference.of("Purse", "bob")
-
-
-@dataclass
-class Balance:
-    cents: int = 0
 
 
 @actor("Purse")

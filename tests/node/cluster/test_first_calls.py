@@ -2,27 +2,14 @@
 
 import asyncio
 from contextlib import closing
-from dataclasses import dataclass
 
-from orbit_lite import OrbitNode, actor
+from orbit_lite import OrbitNode
 from orbit_lite.actors.store.entry import read_entry
 from orbit_lite.actors.store.machine import ACTORS, RecordsMachine
 from orbit_lite.model import LiteKind
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.raft.machines import Machines
-
-
-@dataclass
-class Count:
-    value: int = 0
-
-
-@actor("Counter")
-class Counter:
-    state: Count
-
-    async def add(self) -> None:
-        self.state.value += 1
+from tests.helpers.counter import Counter
 
 
 async def test_homes_share_the_entry_of_their_claims_and_reach_a_member_whose_records_are_ahead(tmp_path):

@@ -6,14 +6,12 @@ import asyncio
 import sqlite3
 import threading
 from collections.abc import Iterator
-from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from orbit_lite.actors import actor
 from orbit_lite.cli.backup.stores import backup as backup_store
 from orbit_lite.errors import ClusterError
 from orbit_lite.model import NodeId
@@ -21,6 +19,7 @@ from orbit_lite.node import OrbitNode
 from orbit_lite.node.backup.online import backup
 from orbit_lite.raft import Configuration, Member, RaftConfig, StoreCorrupt
 from orbit_lite.storage import import_snapshot
+from tests.helpers.bank import Account
 from tests.helpers.waiting import until
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
@@ -172,20 +171,6 @@ async def test_a_cluster_that_is_founded_from_a_backup_has_the_state(cluster: Cl
     two = await cluster.join(N2, cluster_id="new")
     await two.consensus.read()
     assert cluster.lines[N2].all == cluster.lines[N1].all
-
-
-@dataclass
-class Balance:
-    cents: int = 0
-
-
-@actor("Account")
-class Account:
-    state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
 
 async def test_the_state_of_actors_is_in_the_backup_of_a_node_that_is_not_running(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 import asyncio
 import time
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 from itertools import pairwise
 
 import pytest
@@ -16,6 +15,7 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.postgres import LocalPostgres
+from tests.helpers.counter import Count
 from tests.helpers.pgbouncer import pooling
 from tests.helpers.postgres import make_standby, url_of
 from tests.helpers.waiting import until  # a fixture
@@ -157,11 +157,6 @@ async def test_no_node_loses_its_lease_in_an_outage_that_outlasts_the_leases_in_
         assert [node.directory.session.leases_lost for node in nodes] == [0, 0, 0]
         assert await homes(nodes[1]) == before
         await asyncio.gather(*(node.stop() for node in nodes))
-
-
-@dataclass
-class Count:
-    value: int = 0
 
 
 @actor("Ticket")

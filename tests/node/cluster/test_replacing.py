@@ -2,28 +2,14 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import OrbitNode, actor
+from orbit_lite import OrbitNode
 from orbit_lite.raft import ChangeRefused, NotLeader, RaftConfig, TransferFailed
+from tests.helpers.counter import Counter
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
-
-
-@dataclass
-class Count:
-    value: int = 0
-
-
-@actor("Counter")
-class Counter:
-    state: Count
-
-    async def add(self) -> int:
-        self.state.value += 1
-        return self.state.value
 
 
 @pytest.mark.parametrize("catches_up_by", ["entries", "snapshot"])

@@ -5,33 +5,19 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 from types import FunctionType, MethodType, ModuleType
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.raft import RaftConfig, proposals
 from orbit_lite.storage import database
 from orbit_lite.telemetry.metrics import Histogram
+from tests.helpers.counter import Counter
 
 ACTORS = 10
-
-
-@dataclass
-class Count:
-    value: int = 0
-
-
-@actor("Counter")
-class Counter:
-    state: Count
-
-    async def add(self) -> int:
-        self.state.value += 1
-        return self.state.value
 
 
 def references(*roots: object) -> int:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import Counter
-from dataclasses import dataclass
 
 import pytest
 
@@ -11,13 +10,9 @@ from orbit_lite.actors.call import current_call
 from orbit_lite.actors.patience import Patience, Tries
 from orbit_lite.errors import ConnectError, ConnectionLost, DrainingError, TransactionInDoubt
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.counter import Count
 
 pytestmark = pytest.mark.real_loop
-
-
-@dataclass
-class Pages:
-    pages: int = 0
 
 
 class Shop:
@@ -33,11 +28,11 @@ class Shop:
                 await trouble()
                 if not is_durable:
                     return 1
-                self.state.pages += 1
-                return self.state.pages
+                self.state.value += 1
+                return self.state.value
 
         if is_durable:
-            Renderer.__annotations__ = {"state": Pages}
+            Renderer.__annotations__ = {"state": Count}
 
         async def invoice(key: int, in_transaction: bool = False) -> int:
             counts["mail"] += 1

@@ -1,7 +1,6 @@
 """A deploy removes a job or a workflow, and its runs need its code only to go on."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
@@ -9,12 +8,8 @@ from orbit_lite import actor, workflow
 from orbit_lite.actors.workflows.activation.inbox import Inbox
 from orbit_lite.errors import AddressableNotFound, WorkflowCancelled
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.counter import Count
 from tests.helpers.retired_jobs import DAY, HOUR, digest, left_of, legacy, mail, send, shop
-
-
-@dataclass
-class Count:
-    visits: int = 0
 
 
 @actor("Campaign")
@@ -22,8 +17,8 @@ class Campaign:
     state: Count
 
     async def visit(self) -> int:
-        self.state.visits += 1
-        return self.state.visits
+        self.state.value += 1
+        return self.state.value
 
     async def ring(self) -> None:
         self.context.signal("bell")

@@ -1,7 +1,6 @@
 """A client gets the result of a node's transaction only if it may call that transaction's actors."""
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
@@ -9,19 +8,15 @@ from orbit_lite import ActorContext, OrbitNode, TransactionInDoubt, actor
 from orbit_lite.errors import AuthenticationError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.signing.tools import can_sign
+from tests.helpers.bank import Balance
 from tests.node.security.callers import clients, settings
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 
-@dataclass
-class Total:
-    cents: int = 0
-
-
 @actor("Payroll")
 class Payroll:
-    state: Total
+    state: Balance
 
     async def add(self, cents: int) -> int:
         self.state.cents += cents
@@ -36,7 +31,7 @@ class Rates:
 
 @actor("Cart")
 class Cart:
-    state: Total
+    state: Balance
     context: ActorContext
 
     async def add(self, cents: int) -> int:

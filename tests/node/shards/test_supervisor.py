@@ -16,7 +16,6 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from itertools import count, product
 from pathlib import Path
 from typing import Any
@@ -52,6 +51,7 @@ from orbit_lite.services.connection.stream import InvocationStream
 from orbit_lite.telemetry.families import HELP
 from orbit_proto.orbit import lite
 from tests import needs
+from tests.helpers.bank import Funds
 from tests.helpers.waiting import until
 
 pytestmark = needs.unix_sockets
@@ -132,22 +132,8 @@ class Probe:
         logging.getLogger("app").warning("%d complaints", 3, exc_info=ValueError("the reason"))
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("Purse")
-class Purse:
-    context: ActorContext
-    state: Balance
-
-    async def add(self, cents: int) -> int:
-        if self.state.cents + cents < 0:
-            raise InvocationFailed.because("insufficient funds")
-        self.state.cents += cents
-        return self.state.cents
-
+class Purse(Funds):
     async def hand_on(self, other: str, cents: int) -> None:
         await self.context.actor(Purse, other).add(cents)
 

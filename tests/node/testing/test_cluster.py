@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from dataclasses import dataclass
 
 import pytest
 
@@ -12,11 +11,7 @@ from orbit_lite import ActorContext, InvocationFailed, actor
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.testing import MemoryCluster, virtual_time
 from tests import needs
-
-
-@dataclass
-class Balance:
-    cents: int = 0
+from tests.helpers.bank import Balance
 
 
 @actor("Account")

@@ -3,27 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, actor
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.counter import Count
 
 pytestmark = pytest.mark.quick
 
 DAY = 86_400
 
 
-@dataclass
-class Letters:
-    sent: int = 0
-
-
 @actor("Bill")
 class Bill:
-    state: Letters
+    state: Count
     context: ActorContext
 
     def __init__(self, greeting: str = "") -> None:
@@ -34,11 +29,11 @@ class Bill:
         self.context.later("remind", after=30 * DAY, every=every)
 
     async def remind(self) -> None:
-        self.state.sent += 1
+        self.state.value += 1
 
     async def reminders(self) -> int:
         self.reads += 1
-        return self.state.sent
+        return self.state.value
 
     async def times_read(self) -> int:
         return self.reads

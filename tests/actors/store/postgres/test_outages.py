@@ -18,6 +18,7 @@ from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.actors.store.postgres.faults import Link, hurry
+from tests.helpers.bank import Balance, Funds
 from tests.helpers.waiting import until
 
 
@@ -53,18 +54,9 @@ async def link(database_url: str) -> AsyncIterator[Link]:
         yield link
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("Till", invocation_timeout=2)
-class Till:
-    state: Balance
-
-    async def add(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
+class Till(Funds):
+    pass
 
 
 @actor("Clerk")

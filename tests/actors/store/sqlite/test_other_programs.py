@@ -4,7 +4,6 @@ import asyncio
 import sqlite3
 import threading
 from contextlib import closing, suppress
-from dataclasses import dataclass
 
 import pytest
 
@@ -14,20 +13,16 @@ from orbit_lite.actors.store.sqlite import tables
 from orbit_lite.actors.store.sqlite.checking import check_records
 from orbit_lite.actors.store.sqlite.opening import ASIDE, FILE, open_tables
 from orbit_lite.raft import StoreLocked
-
-
-@dataclass
-class Visits:
-    count: int = 0
+from tests.helpers.counter import Count
 
 
 @actor("Page")
 class Page:
-    state: Visits
+    state: Count
 
     async def visit(self) -> int:
-        self.state.count += 1
-        return self.state.count
+        self.state.value += 1
+        return self.state.value
 
 
 @pytest.fixture(autouse=True)

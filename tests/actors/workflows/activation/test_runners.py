@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from dataclasses import dataclass
 
 import pytest
 
@@ -11,16 +10,12 @@ from orbit_lite.actors.runs.reading import saved_failures, saved_run, saved_step
 from orbit_lite.actors.threads import pool
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until
 
 #: Twice the default `lease_duration`.
 #: The seconds that the manual names for a silent runner.
 PATIENCE = 30
-
-
-@dataclass
-class Count:
-    count: int = 0
 
 
 @actor("Task")
@@ -36,7 +31,7 @@ class Task:
         return await self.scripts[script](self)
 
     async def add(self) -> None:
-        self.state.count += 1
+        self.state.value += 1
 
 
 class Cluster(MemoryCluster):

@@ -2,13 +2,13 @@
 
 import asyncio
 import time
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Int32Key, NoKey, Role
 from orbit_lite.security.signing.tools import can_sign
+from tests.helpers.bank import Balance
 from tests.helpers.browser import CHROMIUM, Browser
 from tests.node.admin.page.visitor import Visitor
 
@@ -40,14 +40,9 @@ async def book() -> None:
         raise ConnectionError
 
 
-@dataclass
-class Money:
-    cents: int = 0
-
-
 @actor("Till")
 class Till:
-    state: Money
+    state: Balance
     context: ActorContext
 
     async def deposit(self, cents: int) -> int:

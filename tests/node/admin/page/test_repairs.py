@@ -13,6 +13,7 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.node.admin.page.actions import as_operator
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
+from tests.helpers.bank import Balance
 from tests.helpers.browser import CHROMIUM, Browser
 from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import Visitor, shell_words
@@ -45,14 +46,9 @@ async def transfer() -> None:
     OUTSIDE[0].payments += 1
 
 
-@dataclass
-class Debt:
-    cents: int = 0
-
-
 @actor("Invoice")
 class Invoice:
-    state: Debt
+    state: Balance
     items: DurableList[int]
     context: ActorContext
 

@@ -7,7 +7,6 @@ import json
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,6 +19,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.directory import Placement, cold_start
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.admin import rebalance as rebalancing
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until
 
 NODES = [NodeId("old"), NodeId("new")]
@@ -50,19 +50,14 @@ class Cache(Located):
     pass
 
 
-@dataclass
-class Total:
-    value: int = 0
-
-
 @actor("Poller", idle_timeout=None)
 class Poller(Located):
-    state: Total
+    state: Count
 
 
 @actor("Tally")
 class Tally(Located):
-    state: Total
+    state: Count
 
     def __init__(self, active: set[object]) -> None:
         self._active = active

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -12,23 +11,15 @@ import pytest
 from orbit_lite import AddressableReference, OrbitNode, actor
 from orbit_lite.errors import ClusterError
 from orbit_lite.node.admin.status.administration import Administration
+from tests.helpers.bank import Funds
 from tests.helpers.waiting import until
 
 ALICE = AddressableReference.of("HeldAccount", "alice")
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("HeldAccount")
-class Account:
-    state: Balance
-
-    async def credit(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
+class Account(Funds):
+    pass
 
 
 @pytest.fixture

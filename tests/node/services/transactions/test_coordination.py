@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit_lite import DurableList
-from orbit_lite.actors import ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.actors import ActorRegistry, ActorSystem, actor
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.errors import (
@@ -34,6 +33,7 @@ from orbit_lite.rpc import Channel, ConnectionPool, InvalidArgument, Server
 from orbit_lite.services import ActorsService, TransactionsService
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_proto.orbit import lite
+from tests.helpers.bank import Balance, Funds
 
 if TYPE_CHECKING:
     pass
@@ -41,22 +41,8 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.quick
 
 
-@dataclass
-class Balance:
-    cents: int = 0
-
-
 @actor("Account")
-class Account:
-    state: Balance
-    context: ActorContext
-
-    async def add(self, cents: int) -> int:
-        if self.state.cents + cents < 0:
-            raise InvocationFailed.because("insufficient funds")
-        self.state.cents += cents
-        return self.state.cents
-
+class Account(Funds):
     async def pay(self, target: str, cents: int) -> int:
         self.state.cents -= cents
         return await self.context.actor(Account, target).add(cents)

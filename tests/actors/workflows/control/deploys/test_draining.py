@@ -2,13 +2,13 @@
 
 import asyncio
 import threading
-from dataclasses import dataclass
 
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors import ActorConfig
 from orbit_lite.errors import DrainingError
+from tests.helpers.counter import Count
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
@@ -31,11 +31,6 @@ class Work:
         await until(lambda: self.begun)  # a thread appends
 
 
-@dataclass
-class Count:
-    calls: int = 0
-
-
 @actor("Jobs")
 class Jobs:
     state: Count
@@ -46,8 +41,8 @@ class Jobs:
         await self.context.step("work", self.shared.do, name)
 
     async def count(self) -> int:
-        self.state.calls += 1
-        return self.state.calls
+        self.state.value += 1
+        return self.state.value
 
 
 @pytest.fixture

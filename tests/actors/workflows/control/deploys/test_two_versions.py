@@ -3,7 +3,6 @@
 import asyncio
 import os
 from collections import UserDict
-from dataclasses import dataclass
 from fractions import Fraction
 
 import pytest
@@ -13,32 +12,28 @@ from orbit_lite.actors.workflows.replay.identity import twins
 from orbit_lite.actors.workflows.replay.requests import Request
 from orbit_lite.testing import MemoryNode, simulate, virtual_time
 from tests.actors.workers.functions import key_after_crash
-
-
-@dataclass
-class Points:
-    count: int = 0
+from tests.helpers.counter import Count
 
 
 @actor("Member")
 class OldMember:
-    state: Points
+    state: Count
 
     async def thank(self) -> None: ...
 
 
 @actor("Member")
 class Member:
-    state: Points
+    state: Count
 
     async def thank(self, points: int = 0) -> None:
-        self.state.count += points
+        self.state.value += points
 
     async def add(self) -> None:
-        self.state.count += 1
+        self.state.value += 1
 
     async def points(self) -> int:
-        return self.state.count
+        return self.state.value
 
     @workflow
     async def reward(self) -> None:
@@ -84,11 +79,11 @@ async def test_a_step_waits_for_the_deploy_of_its_callee(way):
 
 @actor("Till")
 class Till:
-    state: Points
+    state: Count
 
     async def book(self, points: int) -> int:
-        self.state.count += points
-        return self.state.count
+        self.state.value += points
+        return self.state.value
 
 
 @actor("Checkout")
