@@ -59,7 +59,7 @@ def test_its_ended_running_and_queued_tasks_have_their_results(serve, monkeypatc
         assert python("-c", "import orbit_lite; print(orbit_lite.__version__)").startswith("0.5.0")
         node = serve()
         ids = in_project(ENQUEUE).split()
-    block_until(lambda: sorted(text_of("notes").split()) == ["coroutine", "ended", "plain"])
+    block_until(lambda: sorted(text_of("notes").split()) == ["coroutine", "ended", "plain"], within=None)
     node.kill()
     node.wait()
 

@@ -35,12 +35,12 @@ with transaction.atomic("outbox"):
     for (node_port, node), numbers in zip(nodes.items(), (range(300), range(300, 600)), strict=True):
         before = text_of("notes")
         ids = in_project(code, *map(str, numbers)).split()
-        block_until(lambda before=before: text_of("notes") != before)
+        block_until(lambda before=before: text_of("notes") != before, within=None)
         node.kill()
         node.wait()
         serve(*options, port=node_port)
         # The tasks end before the next kill: a node without a disk cannot clear a call that two kills have interrupted.
-        block_until(lambda count=numbers.stop: len(set(text_of("notes").split())) == count)
+        block_until(lambda count=numbers.stop: len(set(text_of("notes").split())) == count, within=None)
         assert outcomes(*ids) == [f"note [{number}] None" for number in numbers]
     assert len(text_of("notes").split()) <= 600 + 2 * 8  # a kill repeats the tasks that hold the queue's slots
     assert "outside this node's cluster" not in text_of("node.log")

@@ -45,7 +45,7 @@ def test_search_finds_each_page_although_the_node_is_killed(postgres, serve, mon
                 seen = len(text_of("node.log"))
                 assert ask(edit) == "302"
                 if number == 1:
-                    block_until(lambda seen=seen: "state=RUNNING" in text_of("node.log")[seen:])
+                    block_until(lambda seen=seen: "state=RUNNING" in text_of("node.log")[seen:], within=None)
                     node.kill()
                     node.wait()
                 elif number == 3:

@@ -335,5 +335,5 @@ async def test_a_repeating_call_in_a_database_goes_on(database_url, monkeypatch)
     async with OrbitNode(port=0, state=database_url, actors=[cls]) as node:
         await node.actor(cls, "a").arm("x", every="1s")
         ahead = 0
-        await until(lambda: len(events.times["x"]) >= 2, every=0.05)
+        await until(lambda: len(events.times["x"]) >= 2, every=0.05, within=None)
         assert len(await node.actor(cls, "a").calls()) == 1

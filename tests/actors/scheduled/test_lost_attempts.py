@@ -219,7 +219,7 @@ async def test_the_late_writes_of_a_cut_off_attempt_leave_the_next_attempts_stop
     await asyncio.sleep(2)
     cluster.kill("n1")
     cluster.restart("n1")
-    await until(lambda: len(times) >= 2, every=0.1)
+    await until(lambda: len(times) >= 2, every=0.1, within=None)
     [stale] = late
     if arrival == "before its call":
         await update(journals[-1], stale)

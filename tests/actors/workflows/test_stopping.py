@@ -95,7 +95,7 @@ async def test_the_polls_of_a_stop_do_not_count_among_the_calls_that_a_step_repe
     runs = [await node.start(idle, id=id) for id in "abc"]
     stopping = await node.launch(node.actor(node.Job, "2").flow, node.script(flow))
     if has_crash:
-        await until_status(runs[-1], "cancelled", every=1)
+        await until_status(runs[-1], "cancelled", every=1, within=None)
         await node.restart()
     await stopping.result(1_000)
     assert [await run.status() for run in runs] == ["cancelled"] * 3

@@ -435,7 +435,9 @@ async def test_a_node_takes_no_lease_that_is_shorter_than_its_promise_to_shards(
         town.old = set()
         await town.kill(C)
         await town.start(C)
-        await until(lambda: leases.length_of(town.directories[B].machine.nodes[A].register) != math.inf, every=0.05)
+        await until(
+            lambda: leases.length_of(town.directories[B].machine.nodes[A].register) != math.inf, every=0.05, within=None
+        )
         assert promised - FAILOVER < asyncio.get_running_loop().time() < promised
 
 

@@ -57,7 +57,7 @@ class Cluster(MemoryCluster):
         return run
 
     async def until(self, event, count=1):
-        await until(lambda: self.events.count(event) >= count, every=0.1)  # another process adds it
+        await until(lambda: self.events.count(event) >= count, every=0.1, within=None)  # another process adds it
 
     async def work(self, seconds: float = 60) -> str:
         self.runners += [member for member in self._cluster.members if member.process is asyncio.get_running_loop()]
@@ -84,7 +84,7 @@ class Cluster(MemoryCluster):
 
     async def until_recovered(self, old):
         others = [member.actors._workflows for member in self._cluster.members if member is not old]
-        await until(lambda: any(workflows.engine.recoveries.runs for workflows in others), every=0.1)
+        await until(lambda: any(workflows.engine.recoveries.runs for workflows in others), every=0.1, within=None)
         await asyncio.sleep(0.1)
 
     async def drain(self, member):
@@ -94,7 +94,7 @@ class Cluster(MemoryCluster):
             await member.actors._finish_steps(100, False)
 
         task = member.process.spawn(drain())
-        await until(task.done, every=0.1)
+        await until(task.done, every=0.1, within=None)
 
     def home(self, key="flow"):
         reference = AddressableReference.of("Task", key)

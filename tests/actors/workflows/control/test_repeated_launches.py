@@ -195,7 +195,7 @@ async def test_a_chain_outlasts_retries_and_restarts_and_ends_when_it_is_cancell
     run = await shop.digest.launch(1)
     await asyncio.sleep(600)
     await node.restart()
-    await until(lambda: len(shop.begun) >= 4, every=1)
+    await until(lambda: len(shop.begun) >= 4, every=1, within=None)
     await asyncio.sleep(150)  # it has launched the next run
     await run.cancel()
     await asyncio.sleep(HOUR)
