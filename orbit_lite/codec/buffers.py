@@ -55,15 +55,21 @@ def _detached_value(field: FieldPlan, value: Any) -> object:
     detach: Any = _detached if field.kind == "message" else bytes_to_send
     if field.label is Label.MAP:
         entries = dict(value)  # in one step, since another thread may change the map
+        if _are_many_plain_rows(field, list(entries.values())):
+            return value
         items = list(map(detach, entries.values()))
         return dict(zip(entries, items, strict=True)) if any(map(is_not, items, entries.values())) else value
     if field.label is Label.REPEATED:
         given = list_to_send(value)  # this replaces any other iterable, which may not give its items again
-        if field.kind == "message" and len(given) >= _MANY_ROWS and _are_plain_rows(field.cls, given):
+        if _are_many_plain_rows(field, given):
             return given
         items = list(map(detach, given))
         return items if any(map(is_not, items, given)) else given
     return detach(value)
+
+
+def _are_many_plain_rows(field: FieldPlan, items: list[Any]) -> bool:
+    return field.kind == "message" and len(items) >= _MANY_ROWS and _are_plain_rows(field.cls, items)
 
 
 def _are_plain_rows(cls: Any, rows: list[Any]) -> bool:
@@ -71,13 +77,22 @@ def _are_plain_rows(cls: Any, rows: list[Any]) -> bool:
     if set(map(type, rows)) != {cls}:
         return False
     states = list(map(raw_state, rows))
-    for field in _fields_with_buffers(cls):
-        classes = set(map(type, map(dict.get, states, repeat(field.name))))
-        if _is_list_of_numbers(field):
-            classes.discard(list)
-        if not classes <= _WITHOUT_BUFFER:
-            return False
-    return True
+    return all(
+        _is_plain_column(field, list(map(dict.get, states, repeat(field.name)))) for field in _fields_with_buffers(cls)
+    )
+
+
+def _is_plain_column(field: FieldPlan, column: list[Any]) -> bool:
+    """Return True if none of these values of a field shows a buffer, or False if one may."""
+    classes = set(map(type, column)) - _WITHOUT_BUFFER
+    if not classes:
+        return True
+    if _is_list_of_numbers(field):
+        return classes == {list}
+    # Lists and maps are not joined: if rows contain each other, the column would multiply at each level.
+    if field.kind != "message" or field.label in (Label.REPEATED, Label.MAP):
+        return False
+    return _are_plain_rows(field.cls, [value for value in column if type(value) not in _WITHOUT_BUFFER])
 
 
 def _is_list_of_numbers(field: FieldPlan) -> bool:

@@ -20,6 +20,8 @@ class Row(betterproto.Message):
     rows: list["Row"] = betterproto.message_field(3)  # noqa: RUF009
     chunks: list[bytes] = betterproto.bytes_field(4)  # noqa: RUF009
     named: dict[str, bytes] = betterproto.map_field(5, "string", "bytes")  # noqa: RUF009
+    inner: "Row" = betterproto.message_field(6)  # noqa: RUF009
+    by_number: dict[int, "Row"] = betterproto.map_field(7, "int32", "message")  # noqa: RUF009
 
 
 def lend(message, buffers):
@@ -68,10 +70,14 @@ def test_a_detached_message_keeps_its_content_and_the_original_its_buffers(both,
     assert (encode(message) != written) is any(map(len, buffers))
 
 
+@pytest.mark.parametrize("is_map", [False, True])
+@pytest.mark.parametrize("is_inner", [False, True])
 @pytest.mark.parametrize("last", [Row(data=b"a"), Row(numbers=[1]), Row(rows=[Row(data=b"a")])])
-def test_a_buffer_in_the_last_of_many_rows_is_found(last):
-    last = decode(Row, encode(last))
-    table = Row(rows=[Row(data=b"plain", numbers=[1])] * 100 + [last])
+def test_a_buffer_in_the_last_of_many_rows_is_found(last, is_inner, is_map):
+    last = decode(Row, encode(Row(inner=last) if is_inner else last))
+    rows = [Row(data=b"plain", numbers=[1], inner=Row(data=b"plain")), Row()] * 50 + [last]
+    table = Row(by_number=dict(enumerate(rows))) if is_map else Row(rows=rows)
+    assert detached(table) is table
     written = encode(table)
     buffers = []
     lend(last, buffers)
@@ -132,10 +138,17 @@ def circle():
     return row
 
 
+def many_circles():
+    row = Row(rows=[])
+    row.inner = Row(inner=row)
+    row.rows += [row] * 100
+    return row
+
+
 @pytest.mark.parametrize(
     "make",
-    [circle, lambda: Row(data="text"), lambda: Row(numbers=1), lambda: Row(rows=[None, {}, Row()])],
-    ids=["circle", "text", "no list", "no messages"],
+    [circle, many_circles, lambda: Row(data="text"), lambda: Row(numbers=1), lambda: Row(rows=[None, {}, Row()])],
+    ids=["circle", "many circles", "text", "no list", "no messages"],
 )
 def test_a_value_that_cannot_be_sent_is_left_to_the_encoder(make):
     with pytest.raises(EncodeError) as wanted:
