@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, Generic, Self, TypeVar
 
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.rpc.client.blocking import BlockingChannel
 from orbit_lite.rpc.client.call import ClientCall
-from orbit_lite.rpc.client.handover import post
+from orbit_lite.rpc.client.handover import CAPACITY, post
 from orbit_lite.rpc.client.watched import Watched
 from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.metadata import Metadata
@@ -18,6 +20,15 @@ Q = TypeVar("Q")
 R = TypeVar("R")
 #: An operation on the call. None leaves the block, and an error leaves it by that error.
 _Step = Callable[[ClientCall[Any, Any]], Awaitable[Any]] | OrbitError | None
+
+
+async def _receive(call: ClientCall[Any, R]) -> list[R | None]:
+    """Return the next reply, and a few more if they have arrived. Each step costs two switches of the thread."""
+    replies = [await call.recv_message()]
+    with suppress(OrbitError):  # a failed call stays failed, so the next step raises it
+        while len(replies) < CAPACITY and call._has_reply_at_hand():
+            replies.append(await call.recv_message())
+    return replies
 
 
 class BlockingCall(Generic[Q, R]):
@@ -29,6 +40,7 @@ class BlockingCall(Generic[Q, R]):
         self._signature = signature
         self._options = options
         self._takes_steps = False
+        self._replies: deque[R | None] = deque()  # that the loop has handed over, and the thread has not read
 
     @property
     def initial_metadata(self) -> Metadata | None:
@@ -60,15 +72,18 @@ class BlockingCall(Generic[Q, R]):
 
     def recv_message(self) -> R | None:
         """Return the next reply, or None at the end. Raises the call's error."""
-        reply: R | None = self._perform(lambda call: call.recv_message())
-        return reply
+        if not (self._replies and self._takes_steps):
+            self._replies.extend(self._perform(_receive))
+        return self._replies.popleft()
 
     def recv_trailing_metadata(self) -> None:
         """Wait for the end of the call, which sets `trailing_metadata`. Unread replies are dropped."""
+        self._replies.clear()
         self._perform(lambda call: call.recv_trailing_metadata())
 
     def cancel(self) -> None:
         """Cancel the call."""
+        self._replies.clear()
         self._perform(lambda call: call.cancel())
 
     def __iter__(self) -> Iterator[R]:

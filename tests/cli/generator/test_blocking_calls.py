@@ -2,10 +2,12 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
+from grpclib.const import Cardinality, Handler
 
-from orbit_lite import ConfigurationError, Executed, RetryConfig, SerializationError, Server
+from orbit_lite import ConfigurationError, Executed, OrbitError, RetryConfig, SerializationError, Server
 from orbit_lite.rpc import (
     BlockingChannel,
     Cancelled,
@@ -173,11 +175,16 @@ async def test_an_upload_that_is_left_without_its_end_is_cancelled(run, memos):
 
 
 async def test_its_options_are_checked_and_apply(run, memos):
+    def wait(stub):
+        with open_call(stub.add, timeout=0.01) as call:
+            call.send_message(memos.Memo("wait"))
+            call.recv_message()
+
     def program(stub):
         with pytest.raises(MetadataError, match="lacks 'x-user'"):
             open_call(stub.add, metadata={})
-        with pytest.raises(DeadlineExceeded), open_call(stub.add, timeout=0.01) as call:
-            call.send_message(memos.Memo("wait"))
+        with pytest.raises(DeadlineExceeded):
+            wait(stub)
 
     await run(program)
 
@@ -215,3 +222,78 @@ async def test_a_coroutine_may_not_enter_it(memos):
     async with BlockingChannel("127.0.0.1:1") as channel:
         with pytest.raises(ConfigurationError, match="await"), open_call(memos.MemosBlockingStub(channel).add):
             pass
+
+
+@pytest.fixture
+def download(memos):
+    """Return a function that runs `program(call)` on a download whose replies, given as bytes, arrive together."""
+
+    async def download(replies, program, **options):
+        async def handle(call):
+            await call.recv_message()
+            for reply in replies:
+                await call.send_message(reply)
+
+        def read(channel):
+            with open_call(memos.MemosBlockingStub(channel).list) as call:
+                call.send_message(memos.Memo())
+                return program(call)
+
+        routes = {"/memos.Memos/List": Handler(handle, Cardinality.UNARY_STREAM, bytes, bytes)}
+        async with Server([SimpleNamespace(__mapping__=lambda: routes)]) as server:
+            await server.start("127.0.0.1:0")
+            async with BlockingChannel(server.addresses[0], **options) as channel:
+                return await asyncio.to_thread(read, channel)
+
+    return download
+
+
+async def test_replies_that_come_together_keep_their_order_before_a_damaged_one(download, memos):
+    sent = [memos.Memo(str(number)) for number in range(30)]
+
+    def program(call):
+        assert [call.recv_message() for _ in sent] == sent
+        with pytest.raises(OrbitError, match="cannot be decoded"):
+            call.recv_message()
+
+    await download([*map(bytes, sent), b"\xff", b""], program)
+
+
+async def test_an_unread_reply_is_dropped_even_if_it_is_damaged(download, memos):
+    assert await download([b"", b"", b"\xff"], lambda call: call.recv_message()) == memos.Memo()
+
+
+@pytest.mark.parametrize("step", ["cancel", "recv_trailing_metadata", "leave"])
+async def test_unread_replies_are_gone_after_the_end(download, step):
+    def program(call):
+        call.recv_message()
+        if step == "cancel":
+            call.cancel()
+            with pytest.raises(Cancelled):
+                call.recv_message()
+        elif step == "recv_trailing_metadata":
+            call.recv_trailing_metadata()
+            assert call.recv_message() is None
+        return call
+
+    call = await download([b""] * 5, program)
+    with pytest.raises(Cancelled, match="outside its `with` block"):
+        call.recv_message()
+
+
+async def test_an_interceptor_sees_only_the_replies_that_are_read(download):
+    seen = []
+
+    @asynccontextmanager
+    async def watch(call):
+        receive = call.recv_message
+
+        async def recv_message():
+            seen.append(await receive())
+            return seen[-1]
+
+        call.recv_message = recv_message
+        yield
+
+    await download([b""] * 5, lambda call: call.recv_message(), interceptors=[watch])
+    assert len(seen) == 1
