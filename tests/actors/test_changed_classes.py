@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from orbit_lite import DurableList, Indexed, OrbitClient, OrbitError, OrbitNode, actor
 from orbit_lite.actors import state
+from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.reference import _log_doubt
-from orbit_lite.node.admin.data.repair import with_fields
 from orbit_lite.testing import MemoryNode
 from orbit_lite.testing.clock import run
 from tests.actors.changed_classes import PLACES, REFUSED, RUNS, Change, deploy, release, renaming, returning

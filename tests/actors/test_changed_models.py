@@ -11,11 +11,11 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_lite import DurableList, SerializationError, actor
+from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.state import StateCodec, state_type
 from orbit_lite.actors.values.changes.stamps import INPUT
 from orbit_lite.actors.values.forms import form_of
 from orbit_lite.errors import ClusterError
-from orbit_lite.node.admin.data.repair import with_fields
 from orbit_lite.testing import MemoryNode
 from tests.actors.changed_classes import PLACES, REFUSED, Change, deploy, renaming
 from tests.helpers.findings import findings_of

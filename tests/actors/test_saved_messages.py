@@ -10,6 +10,8 @@ import betterproto.lib.google.protobuf as pb
 import pytest
 
 from orbit_lite import DurableDict, OrbitNode, actor
+from orbit_lite.actors.admin.checking import Check
+from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.collections.discovery import declare_collections
 from orbit_lite.actors.state import StateCodec, state_type
 from orbit_lite.actors.values.changes.stamps import BLANK, on_doubt, word_for
@@ -21,8 +23,6 @@ from orbit_lite.codec.well_known import Any, FieldMask, Struct
 from orbit_lite.errors import ClusterError, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change
-from orbit_lite.node.admin.data.checking import Check
-from orbit_lite.node.admin.data.repair import with_fields
 
 
 @message("saved.Line")

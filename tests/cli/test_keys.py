@@ -6,8 +6,8 @@ import shlex
 import pytest
 
 from orbit_lite import OrbitNode, actor
+from orbit_lite.actors.admin.standstill import _retry_command
 from orbit_lite.model import AddressableReference, KeyKind
-from orbit_lite.node.admin.data.standstill import _retry_command
 from orbit_lite.security.signing.tools import can_sign
 from tests.helpers.counter import Count
 

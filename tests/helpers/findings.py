@@ -2,10 +2,10 @@
 
 from types import SimpleNamespace
 
+from orbit_lite.actors.admin.checking import Check
+from orbit_lite.actors.admin.exporting import kept_answers
+from orbit_lite.actors.admin.saved import scan
 from orbit_lite.actors.wire.records import change_from_proto
-from orbit_lite.node.admin.data.checking import Check
-from orbit_lite.node.admin.data.exporting import kept_answers
-from orbit_lite.node.admin.data.saved import scan
 from orbit_lite.testing import MemoryNode
 
 

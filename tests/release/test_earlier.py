@@ -15,13 +15,13 @@ from decimal import Decimal
 import pytest
 
 from orbit_lite import NodeId, OrbitClient, OrbitNode
+from orbit_lite.actors.admin.exporting import salvaged_chunks
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.directory.etcd.keys import OWNERS, Entry
 from orbit_lite.etcd import Etcd
 from orbit_lite.model.rows import ScanActors
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.admin.data.exporting import salvaged_chunks
 from orbit_lite.node.admin.data.offline import in_data_dir
 from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot

@@ -303,7 +303,7 @@ def _restore_actors(
 
 def _refuse_repeats(export: Path) -> None:
     """Raise ConfigurationError if an import of these actors might repeat their runs or scheduled calls."""
-    from orbit_lite.node.admin.data.repeats import repeats_in
+    from orbit_lite.actors.admin.repeats import repeats_in
 
     repeats = repeats_in(export)
     named = list(islice(repeats, _NAMED_REPEATS))

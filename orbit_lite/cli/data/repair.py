@@ -23,8 +23,8 @@ from orbit_lite.errors import ConfigurationError, OrbitError, quote
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from orbit_lite.actors.admin.checking import Finding
     from orbit_lite.model import AddressableReference
-    from orbit_lite.node.admin.data.checking import Finding
     from orbit_lite.node.services.remote import Remote
     from orbit_proto.orbit import lite
 
@@ -84,7 +84,7 @@ def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node:
     """
     import asyncio
 
-    from orbit_lite.node.admin.data.checking import Check
+    from orbit_lite.actors.admin.checking import Check
     from orbit_lite.node.admin.data.client import check_saved
     from orbit_lite.node.setup import Setup, load_actors, names_function
 

@@ -12,10 +12,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import orbit_lite
+from orbit_lite.actors.admin.editor import Editor
+from orbit_lite.actors.admin.records import RecordsAdministration
 from orbit_lite.errors import AuthenticationError, OrbitError
 from orbit_lite.model.nodes import LEASE_ENDED
-from orbit_lite.node.admin.data.editor import Editor
-from orbit_lite.node.admin.data.records import RecordsAdministration
 from orbit_lite.node.admin.data.runs import Runs
 from orbit_lite.node.admin.node import Node
 from orbit_lite.node.admin.page.actions import Browsing, perform
@@ -247,7 +247,7 @@ class Visibility:
                     parked = sum(is_parked(call) for _, call in calls)
                 elif not any(is_parked(call) for _, call in calls):  # paused runs hide them
                     calls = [*self._runs.parked.first_calls, *calls]
-                schedules = await self._records._schedules(_MOST_RECORDED)
+                schedules = await self._records.schedules(_MOST_RECORDED)
                 state = replace(state, queues=await self._runs.queues())
         return replace(
             state,

@@ -76,7 +76,7 @@ async def test_an_error_while_accepting_a_connection_is_logged(monkeypatch, capl
 
 
 async def test_a_rare_command_whose_code_is_gone_asks_for_a_restart(monkeypatch):
-    monkeypatch.setitem(sys.modules, "orbit_lite.node.admin.data.exporting", None)
+    monkeypatch.setitem(sys.modules, "orbit_lite.actors.admin.exporting", None)
     async with OrbitNode(port=0) as node:
         with pytest.raises(OrbitError, match="so restart it"):
             await anext(lite.DataStub(node.pool.channel(node.url)).export(lite.ExportRequest()))

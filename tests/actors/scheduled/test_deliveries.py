@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite.actors.admin.records import RecordsAdministration
 from orbit_lite.actors.scheduled import deliveries as deliveries_module
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import AddressableReference, InvocationRequest, LaterCall
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.retries import SCHEDULED_ATTEMPTS as ATTEMPTS
-from orbit_lite.node.admin.data.records import RecordsAdministration
 from orbit_lite.node.admin.page.actions import perform
 from orbit_lite.raft import StoreFailed
 from tests.actors.scheduled.world import ALICE, BOB, World, later, world

@@ -21,6 +21,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import OrbitNode
+from orbit_lite.actors.admin.records import RecordsAdministration
 from orbit_lite.actors.model.limits import LARGEST_ROW
 from orbit_lite.actors.store.journal import Journal, Log
 from orbit_lite.actors.store.machine import ACTORS, LoneLog, RecordsMachine
@@ -42,7 +43,6 @@ from orbit_lite.model.rows import (
     Space,
     SpaceChange,
 )
-from orbit_lite.node.admin.data.records import RecordsAdministration
 from orbit_lite.node.services.fallback import HealthyMembers
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.proxy import Proxy

@@ -17,9 +17,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite import ActorContext, DurableDict, DurableList, OrbitError, OrbitNode, Unique, actor
+from orbit_lite.actors.admin.exporting import exported_chunks, salvaged_chunks
 from orbit_lite.actors.store.data_dir import KeptName, keep_name
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.node.admin.data.exporting import exported_chunks, salvaged_chunks
 from orbit_lite.node.admin.data.offline import in_data_dir
 from orbit_lite.raft import RaftConfig, StoreCorrupt
 

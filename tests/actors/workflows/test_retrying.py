@@ -169,7 +169,7 @@ async def test_a_retry_keeps_what_was_done_and_asks_after_a_cleanup(node, body):
     await run.result(timeout="6h")
     assert shop.done == ["charge", *["undo"] * force, "ship"]
     assert shop.keys == shop.keys[:1] * (5 if len(shop.keys) > 1 else 1)
-    assert await node._wiring.kept._count_failed(10) == 0
+    assert await node._wiring.kept.count_failed(10) == 0
     with pytest.raises(InvocationFailed, match="is completed, and only a failed one"):
         await run.retry()
 
@@ -246,12 +246,12 @@ async def test_terminate_ends_a_cleanup_and_gives_up_a_failed_run(node):
     waiting = asyncio.create_task(runs[0].result())
     await runs[0].cancel()
     await asyncio.sleep(10)
-    assert await node._wiring.kept._count_failed(10) == 2
+    assert await node._wiring.kept.count_failed(10) == 2
     for run, result in zip(runs, [waiting, runs[1].result()], strict=False):
         await run.terminate()
         with pytest.raises(WorkflowCancelled, match="was terminated"):
             await asyncio.wait_for(result, 1)
-    assert await node._wiring.kept._count_failed(10) == 1
+    assert await node._wiring.kept.count_failed(10) == 1
     await asyncio.sleep(2 * 86_400)
     assert (shop.done, await node.records.recorded(node.job._reference)) == ([], [])
     with pytest.raises(RunNotFound):

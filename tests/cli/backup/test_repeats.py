@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_lite import ActorContext, Jobs, OrbitNode, Queue, WorkflowCancelled, actor, workflow
-from orbit_lite.node.admin.data import repeats
+from orbit_lite.actors.admin import repeats
 from tests.helpers.counter import Count
 from tests.helpers.waiting import until, until_status
 

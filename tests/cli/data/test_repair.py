@@ -12,10 +12,10 @@ from typing import Annotated
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, DurableList, OrbitNode, Unique, actor, workflow
+from orbit_lite.actors.admin import renaming as _renaming
+from orbit_lite.actors.admin.editor import Session
 from orbit_lite.errors import ClusterError, OrbitError
 from orbit_lite.model import Role
-from orbit_lite.node.admin.data import renaming as _renaming
-from orbit_lite.node.admin.data.editor import Session
 from orbit_lite.security.permissions import METHODS
 from tests.helpers.waiting import until
 

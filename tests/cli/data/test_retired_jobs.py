@@ -5,15 +5,15 @@ import asyncio
 import pytest
 
 from orbit_lite import Jobs, OrbitNode, actor, workflow
+from orbit_lite.actors.admin import merging
+from orbit_lite.actors.admin.new_names import NewNames
+from orbit_lite.actors.admin.renaming import Rename
 from orbit_lite.actors.runs.rows import RunRow, StepRow
 from orbit_lite.actors.runs.states import StepKind
 from orbit_lite.actors.workflows.activation.receipts import receipt_name
 from orbit_lite.actors.workflows.messages import receipt_text
 from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.node.admin.data import merging
-from orbit_lite.node.admin.data.new_names import NewNames
-from orbit_lite.node.admin.data.renaming import Rename
 from tests.cli.data.asking import asker
 from tests.helpers.retired_jobs import DAY, digest, left_of, legacy, send, shop
 from tests.helpers.waiting import until_status

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import IoError, OrbitClient, OrbitNode, actor
-from orbit_lite.node.admin.data.records import RecordsAdministration
+from orbit_lite.actors.admin.records import RecordsAdministration
 from orbit_lite.node.admin.status.activity import ActivityClient
 from orbit_lite.raft import StoreFailed
 

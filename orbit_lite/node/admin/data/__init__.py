@@ -1,1 +1,1 @@
-"""What operators do with saved data: they read, check, export, import and repair it."""
+"""The gRPC services and clients by which operators reach saved data. `actors.admin` reads and changes that data."""

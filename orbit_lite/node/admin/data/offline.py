@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from pathlib import Path
 
 from orbit_lite._base.files import as_io_error, replacing
+from orbit_lite.actors.admin.exporting import chunks_of
 from orbit_lite.actors.store.data_dir import raft_directory
 from orbit_lite.actors.store.dump import Snapshot, parts_of
 from orbit_lite.actors.store.machine import ACTORS, RecordsMachine
@@ -16,7 +17,6 @@ from orbit_lite.actors.store.sqlite.salvage.folder import Salvaged, salvage
 from orbit_lite.actors.store.sqlite.salvage.raft_log import salvage_log
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, LiteCommand, LogEntry
-from orbit_lite.node.admin.data.exporting import chunks_of
 from orbit_lite.node.backup.moments import Moment
 from orbit_lite.raft.pieces import pieces_in
 from orbit_lite.storage.backup import IN_DATABASE, Backup, Progress

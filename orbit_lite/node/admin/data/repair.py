@@ -3,30 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
+from orbit_lite.actors.admin.editor import Edit, Editor
+from orbit_lite.actors.admin.records import OWN_TYPES
+from orbit_lite.actors.admin.saved import count_into, saved_actors, scan
+from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.definition import check_names
 from orbit_lite.actors.layouts import LAYOUTS, without_latest
-from orbit_lite.actors.model.unknown_fields import with_unknown_of
-from orbit_lite.actors.state import BadState, StateCodec, StateType, show_state
+from orbit_lite.actors.state import StateType, show_state
 from orbit_lite.actors.store.prepared import committed_state
-from orbit_lite.actors.values.base import ARGUMENT, STATE, Run, refused
-from orbit_lite.actors.values.fields import fields_of
-from orbit_lite.actors.values.plain import Misfit
-from orbit_lite.actors.values.record import UPGRADES, pack
 from orbit_lite.actors.wire.records import change_to_proto
-from orbit_lite.config import suggestion
 from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
 from orbit_lite.model.actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.records import Change
-from orbit_lite.node.admin.data.audit import operator_of_call
-from orbit_lite.node.admin.data.editor import Edit, Editor
-from orbit_lite.node.admin.data.records import OWN_TYPES
-from orbit_lite.node.admin.data.saved import count_into, saved_actors, scan
+from orbit_lite.node.admin.data.service import operator_of_call
 from orbit_lite.node.admin.node import Node
 from orbit_lite.services.callers import refuse_remote
 from orbit_lite.transactions.holds import HoldingJournal
@@ -52,7 +46,7 @@ class RepairService(lite.RepairBase):
             async for parts in batches:
                 yield lite.ScanSavedResponse([change_to_proto(part, actor_to_text(part.actor)) for part in parts])
         if scan_saved_request.answers:
-            from orbit_lite.node.admin.data.exporting import kept_answers  # noqa: PLC0415  (most nodes never need it)
+            from orbit_lite.actors.admin.exporting import kept_answers  # noqa: PLC0415  (most nodes never need it)
 
             async with aclosing(kept_answers(self._editor.journal, self._editor.store)) as responses:
                 async for response in responses:
@@ -128,9 +122,9 @@ class RepairService(lite.RepairBase):
         asked = rename_type_request
         if taken := OWN_TYPES & {asked.old_name, asked.new_name}:
             raise ParseError(f"the name {min(taken)} is taken by records of the nodes")
-        from orbit_lite.node.admin.data.renaming import Rename  # noqa: PLC0415  (most nodes never need it)
+        from orbit_lite.actors.admin.renaming import Rename  # noqa: PLC0415  (most nodes never need it)
 
-        rename = Rename(self._node, self._editor, asked.old_name, asked.new_name)
+        rename = Rename(self._editor, asked.old_name, asked.new_name)
         async with aclosing(rename.survey()) as steps:
             async for found in steps:
                 yield found if asked.dry_run else lite.RepairProgress(looked_at=found.looked_at)
@@ -155,56 +149,3 @@ def _shown(record: bytes | None, states: StateType) -> str:
         return "" if record is None else show_state(record, states)
     except OrbitError:
         return ""
-
-
-def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) -> bytes:
-    """Return an actor's stored state with some fields replaced. Raises OrbitError.
-
-    The old state need not load, because the new fields may repair it.
-
-    Args:
-        record: the stored state. None builds the state from `given` alone.
-        given: the new JSON values, by the field names of the current class.
-    """
-    form, message = states.form, states.message
-    if message is not None:
-        saved = {} if record is None else form.dump(states.load(record), Run(STATE))
-        edited = with_unknown_of(saved, message.without(saved, given) | given)
-        return states.dump(form.load(edited, Run(ARGUMENT)))
-    given, upgrades, old = dict(given), len(states.upgrades), StateCodec(states)
-    if given.pop(UPGRADES, upgrades) != upgrades:
-        raise ParseError(f"leave out {UPGRADES}, and give the fields as today's class has them")
-    saved_codec = StateCodec(states)
-    is_current = False
-    with suppress(OrbitError):  # its stamp would not hold for the given fields, so bring it up to date first
-        record = record and saved_codec.write(saved_codec.begin(record, None)[0], record)
-        is_current = True
-    try:
-        fields = {} if record is None else old._fields(record)
-    except Misfit as error:
-        raise BadState(f"{refused('the saved state', error).message}: give the whole state, with --replace") from error
-    try:
-        merged = pack(fields | given, upgrades, old._run)
-        new = StateCodec(states)
-        new._run.is_checking = True  # only the violations of the saved state may stay
-        new._run.has_protobuf_json = is_current
-        new._run.violations = saved_codec._run.violations
-        state = new._load(form, new._fields(merged))
-    except Exception as error:  # the constructors of users' classes may raise anything
-        raise BadState(refused("the state", error).message) from error
-    if new.has_unknown:  # a class keeps such fields, so a misspelt name would change nothing
-        names = [field.name for field in fields_of(states.cls)]
-        if wrong := sorted(given.keys() - names - fields.keys()):
-            raise ParseError(f"{states.cls.__name__} has no field {quote(wrong[0])!r}{suggestion(wrong[0], names)}")
-        if not _may_have_unknown(states, record):
-            raise ParseError(f"a value has a field that its class in {states.cls.__name__} lacks: check the names")
-    return new.write(state, None)
-
-
-def _may_have_unknown(states: StateType, record: bytes | None) -> bool:
-    if record is None:
-        return False
-    with suppress(OrbitError):
-        (codec := StateCodec(states)).read(record)
-        return codec.has_unknown
-    return True

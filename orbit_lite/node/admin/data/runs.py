@@ -15,6 +15,8 @@ from orbit_lite._base.background import Tasks
 from orbit_lite._base.runtime.internals import running_loop
 from orbit_lite._base.runtime.outcomes import gather
 from orbit_lite.actors import ActorSystem
+from orbit_lite.actors.admin.records import Parked, RecordsAdministration
+from orbit_lite.actors.admin.standstill import problem_of_queue, problem_of_run
 from orbit_lite.actors.calls.parameters import binding_for
 from orbit_lite.actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite.actors.queues.listing import holder_types, list_queues
@@ -54,8 +56,6 @@ from orbit_lite.model.actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import Records
 from orbit_lite.model.rows import ScanRows
-from orbit_lite.node.admin.data.records import Parked, RecordsAdministration
-from orbit_lite.node.admin.data.standstill import problem_of_queue, problem_of_run
 from orbit_lite.node.part import Part
 from orbit_lite.node.services.actors.service import for_caller
 from orbit_lite.rpc import current_call
@@ -328,12 +328,12 @@ class Runs(lite.RunsBase):
         The reply also lists the actor types that have runs waiting to continue, but that no node hosts.
         """
         await self._count()
-        missing = self._missing.among(await self._kept._types_with_due_runs())
+        missing = self._missing.among(await self._kept.types_with_due_runs())
         return lite.CountPausedRunsResponse(self.parked.runs, self._failed, missing)
 
     async def _count(self) -> None:
-        self.parked = await self._kept._count_parked(_MOST_COUNTED)
-        self._failed = await self._kept._count_failed(_MOST_COUNTED)
+        self.parked = await self._kept.count_parked(_MOST_COUNTED)
+        self._failed = await self._kept.count_failed(_MOST_COUNTED)
 
     def counts(self) -> tuple[int, int]:
         """Return the cached numbers of paused and of failed runs.

@@ -13,11 +13,12 @@ from dataclasses import replace
 from functools import partial
 
 from orbit_lite._base.background import Tasks
+from orbit_lite.actors.admin.audit import audit_page
+from orbit_lite.actors.admin.editor import Editor
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.ports import Store
 from orbit_lite.errors import DrainingError, OrbitError, ParseError
-from orbit_lite.node.admin.data.audit import audit_page, operator_of_call
-from orbit_lite.node.admin.data.editor import Editor
+from orbit_lite.node.admin.data.fences import Fences
 from orbit_lite.node.admin.node import Node
 from orbit_lite.node.part import Part
 from orbit_lite.rpc import current_call
@@ -30,21 +31,34 @@ _log = logging.getLogger("orbit_lite.node")
 _REPORTS = 0.25
 
 
+def operator_of_call(user: str = "") -> str:
+    """Return the name of the operator who makes the current gRPC call, for an audit record.
+
+    Args:
+        user: the name that the caller claims to have. It is used only if the caller has no certificate.
+    """
+    call = current_call()
+    if call is not None and call.identity is not None:
+        return call.identity.name
+    return f"{user or 'somebody'} at {'this node' if call is None else call.peer}"
+
+
 class DataService(lite.DataBase):
-    """Implements the gRPC service `orbit.lite.Data` on one node, and owns the node's `Editor`."""
+    """Implements the gRPC service `orbit.lite.Data` on one node, and owns its `Editor` and its `Fences`."""
 
     def __init__(self, node: Node, journal: Journal, store: Store) -> None:
-        self.editor = Editor(node, journal, store)
+        self.fences = Fences(node, journal)
+        self.editor = Editor(node.actors, node.directory.members, self.fences, journal, store)
         self.part = Part("data", services=[self], close=self._close)
         self._imports = Tasks()
         self._check_caller = partial(refuse_remote, allow=node.config.allow_remote_drain)
 
     async def _close(self) -> None:
         await self._imports.cancel()
-        await self.editor.fences.close()
+        await self.fences.close()
 
     async def export(self, export_request: lite.ExportRequest) -> AsyncIterator[lite.ExportChunk]:
-        from orbit_lite.node.admin.data.exporting import exported_chunks  # noqa: PLC0415  (most nodes never need it)
+        from orbit_lite.actors.admin.exporting import exported_chunks  # noqa: PLC0415  (most nodes never need it)
 
         self._check_caller("export actors")
         chosen = export_request.types, export_request.actors
@@ -55,7 +69,7 @@ class DataService(lite.DataBase):
     async def import_(
         self, import_request_iterator: AsyncIterator[lite.ImportRequest]
     ) -> AsyncIterator[lite.ImportProgress]:
-        from orbit_lite.node.admin.data.importing import Import  # noqa: PLC0415  (most nodes never need it)
+        from orbit_lite.actors.admin.importing import Import  # noqa: PLC0415  (most nodes never need it)
 
         self._check_caller("import actors")
         requests, failures = aiter(import_request_iterator), list[OrbitError]()
@@ -100,10 +114,10 @@ class DataService(lite.DataBase):
 
     async def hold(self, hold_request: lite.HoldRequest) -> lite.HoldResponse:
         check_node(current_call())
-        await self.editor.fences.hold(hold_request)
+        await self.fences.hold(hold_request)
         return lite.HoldResponse()
 
     async def release(self, hold_request: lite.HoldRequest) -> lite.HoldResponse:
         check_node(current_call())
-        await self.editor.fences.release(hold_request)
+        await self.fences.release(hold_request)
         return lite.HoldResponse()

@@ -12,6 +12,8 @@ from contextlib import AbstractContextManager, suppress
 from decimal import Decimal
 from functools import partial
 
+from orbit_lite.actors.admin.editor import Editor
+from orbit_lite.actors.admin.records import OWN_TYPES, RecordsAdministration
 from orbit_lite.actors.runs.reading import latest_rows
 from orbit_lite.actors.state import show_state
 from orbit_lite.actors.store.keys import value_of
@@ -24,8 +26,6 @@ from orbit_lite.model.actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.labels import actor_from_label, actor_label, text_label
 from orbit_lite.model.messages import is_internal
 from orbit_lite.model.rows import ScanRows
-from orbit_lite.node.admin.data.editor import Editor
-from orbit_lite.node.admin.data.records import OWN_TYPES, RecordsAdministration
 from orbit_lite.node.admin.node import Node
 from orbit_lite.node.admin.status.administration import Administration
 from orbit_lite.node.admin.status.purposes import is_parked, next_time_of, purpose_of
@@ -109,7 +109,7 @@ class Browsing:
         """
         match request:
             case {"do": "types"}:
-                return {"types": await self._records._types()}
+                return {"types": await self._records.types()}
             case {"do": "find", "type": actor_type, "prefix": prefix, "after": after}:
                 return await self._find(actor_type, prefix, actor_from_text(after) if after else None)
             case {"do": "show", "actor": actor}:
@@ -157,7 +157,7 @@ class Browsing:
             "state": indented(json.loads(report.state)) if report.state else "",
             "collections": [
                 {"name": name, "count": len(positions_in(one.header)) if one.header.startswith(_LIST) else one.size}
-                for name, one in sorted((await self._records._spaces(actor)).items())
+                for name, one in sorted((await self._records.spaces(actor)).items())
                 if one.header.startswith((_LIST, _DICT))
             ],
             "calls": [_scheduled(recorded) for recorded in report.calls],
@@ -165,7 +165,7 @@ class Browsing:
         }
 
     async def _rows(self, actor: AddressableReference, collection: str, after: str) -> _Document:
-        space = (await self._records._spaces(actor)).get(collection)
+        space = (await self._records.spaces(actor)).get(collection)
         if space is None or not space.header.startswith((_LIST, _DICT)):
             raise ClusterError(f"{_name(actor)} has no collection {quote(collection)!r}")
         try:

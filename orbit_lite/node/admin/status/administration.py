@@ -16,11 +16,11 @@ from typing import TypeVar
 import orbit_lite
 from orbit_lite._base.runtime.outcomes import gather
 from orbit_lite.actors import ActorView
+from orbit_lite.actors.admin.records import RecordsAdministration
 from orbit_lite.actors.state import show_state
 from orbit_lite.actors.store.prepared import committed_state
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quote
 from orbit_lite.model import AddressableReference, KeyKind, NodeInfo, NodeStatus, NodeView, Resolution, TransactionView
-from orbit_lite.node.admin.data.records import RecordsAdministration
 from orbit_lite.node.admin.node import Node
 from orbit_lite.node.admin.status.client import AdminClient
 from orbit_lite.node.admin.status.reports import ActorListing, ActorReport, Announcement, NodeReport, TransactionListing

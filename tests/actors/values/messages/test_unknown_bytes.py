@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import ActorContext, DurableDict, OrbitClient, OrbitNode, actor, workflow
+from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.idempotency import keyed_id
 from orbit_lite.actors.model.json_values import json_copy, parse_result, render_json
 from orbit_lite.actors.state import StateCodec, state_type
@@ -24,7 +25,6 @@ from orbit_lite.actors.values.forms import form_of
 from orbit_lite.actors.wire.calls import read_result, write_result
 from orbit_lite.actors.workflows.handle import start_id
 from orbit_lite.errors import IdempotencyKeyReused, OrbitError, SerializationError
-from orbit_lite.node.admin.data.repair import with_fields
 from orbit_lite.testing import MemoryNode, virtual_time
 from orbit_lite.testing.strategies import protos
 from orbit_proto.orbit import lite

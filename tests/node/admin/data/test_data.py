@@ -22,14 +22,14 @@ from orbit_lite import (
     read_only,
     workflow,
 )
+from orbit_lite.actors.admin import exporting as _export
+from orbit_lite.actors.admin import importing as _import
+from orbit_lite.actors.admin.editor import Edit, Session
 from orbit_lite.actors.store import dump as _dump
 from orbit_lite.cli.asking import remote
 from orbit_lite.cli.data.transfer import import_file
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
-from orbit_lite.node.admin.data import exporting as _export
 from orbit_lite.node.admin.data import fences as _fences
-from orbit_lite.node.admin.data import importing as _import
-from orbit_lite.node.admin.data.editor import Edit, Session
 from orbit_proto.orbit import lite
 
 
@@ -184,7 +184,7 @@ async def test_a_whole_edit_drops_rows_and_scheduled_calls(start, store):
 
 async def test_a_node_ends_old_activations_by_itself_if_the_changing_node_falls_silent(start, monkeypatch):
     [node] = await start("memory")
-    saver, fences = node.actor(Saver, "ann"), node._data.editor.fences
+    saver, fences = node.actor(Saver, "ann"), node._data.fences
     await saver.add(1)
     await node._data.editor._try([Edit(ref("ann"), b'{"cents":3}')], [])
     monkeypatch.setattr(_fences, "LONGEST_HOLD", 0)

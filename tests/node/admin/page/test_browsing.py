@@ -11,8 +11,8 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from orbit_lite import OrbitNode, actor
+from orbit_lite.actors.admin.audit import audit_page
 from orbit_lite.model import Identity, Role
-from orbit_lite.node.admin.data.audit import audit_page
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.security.signing.tools import can_sign

@@ -6,13 +6,13 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import cast
 
+from orbit_lite.actors.admin.editor import Editor
 from orbit_lite.actors.layouts import LAYOUTS
 from orbit_lite.actors.runs.layout import OPEN
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, Records
 from orbit_lite.model.rows import ActorPage, GetActors, SavedActor, ScanActors
-from orbit_lite.node.admin.data.editor import Editor
 from orbit_proto.orbit import lite
 
 
@@ -27,7 +27,7 @@ async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] 
         if layouts := await _layouts(editor.journal):
             yield layouts
         return
-    from orbit_lite.node.admin.data.exporting import exported_parts  # noqa: PLC0415  (most nodes never need it)
+    from orbit_lite.actors.admin.exporting import exported_parts  # noqa: PLC0415  (most nodes never need it)
 
     async with aclosing(exported_parts(editor.journal, editor.store, types, actors)) as batches:
         async for batch in batches:

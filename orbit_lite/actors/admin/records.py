@@ -11,6 +11,7 @@ from dataclasses import astuple
 from functools import partial
 from typing import NamedTuple
 
+from orbit_lite.actors.admin.audit import AUDIT
 from orbit_lite.actors.layouts import LAYOUTS
 from orbit_lite.actors.runs.failure_flags import VERDICT, distrust_flags, is_failure_flag
 from orbit_lite.actors.store.journal import Journal
@@ -27,7 +28,6 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN_DUE, SCHEDULE_DUE, Change, ChangeSet
 from orbit_lite.model.rows import PAGE_ITEMS
 from orbit_lite.model.stops import NO_STOP, STOPPED
-from orbit_lite.node.admin.data.audit import AUDIT
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import redact
 from orbit_proto.orbit import lite
@@ -80,14 +80,14 @@ class RecordsAdministration:
             )
         return [actor_from_text(name) for name in found[:limit]]
 
-    async def _types(self) -> list[str]:
+    async def types(self) -> list[str]:
         """Return the sorted actor types that have saved actors, without the nodes' internal types."""
         types = [""]
         while names := await self._journal.types_after(types[-1], PAGE_ITEMS):
             types += names
         return sorted({*types[1:]} - OWN_TYPES)
 
-    async def _spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:
+    async def spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:
         """Return an actor's spaces by name. A space is a group of rows, such as one collection."""
         return await self._store.read(lambda state: state.rows.spaces(actor_to_text(actor)))
 
@@ -127,7 +127,7 @@ class RecordsAdministration:
         calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
         return [(actor_from_text(name), _recorded(call)) for name, call in calls[:limit]]
 
-    async def _schedules(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
+    async def schedules(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
         """Return up to `limit` scheduled calls that stand for workflow schedules, each with its actor.
 
         Such a call, a *schedule flag*, never falls due. It only serves to find the schedule. The method `recorded`
@@ -136,14 +136,14 @@ class RecordsAdministration:
         calls = await self._store.read(lambda state: state.calls_at(SCHEDULE_DUE, limit))
         return [(actor_from_text(name), _recorded(call)) for name, call in calls if call.method == WORKFLOW]
 
-    async def _count_parked(self, limit: int) -> Parked:
+    async def count_parked(self, limit: int) -> Parked:
         """Count the paused runs and the parked calls, among the first `limit` calls that are no longer attempted."""
         stored = await self._store.read(lambda state: state.parked(limit))
         calls = [(name, call) for name, call in stored if not is_paused_run(call)]
         first = [(actor_from_text(name), _recorded(call)) for name, call in calls[:_FIRST_PARKED]]
         return Parked(len(stored) - len(calls), len(calls), first)
 
-    async def _count_failed(self, limit: int) -> int:
+    async def count_failed(self, limit: int) -> int:
         """Return how many workflow runs have failed, up to `limit`.
 
         Each failed run has a *failure flag*: a scheduled call that never falls due, and only serves to find the run.
@@ -154,7 +154,7 @@ class RecordsAdministration:
         flags = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
         return sum(flag[0] == "expire" and flag[2] > self._journal.now() for flag in flags)
 
-    async def _types_with_due_runs(self) -> set[str]:
+    async def types_with_due_runs(self) -> set[str]:
         """Return the actor types that have workflow runs which are about to be woken or recovered.
 
         A run is woken or recovered by a scheduled call. Only one page of scheduled calls is examined: those that are

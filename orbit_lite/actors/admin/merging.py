@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, cast
 
 from orbit_lite._base.runtime.outcomes import gather
+from orbit_lite.actors.admin.editor import Edit, Editor, Session
 from orbit_lite.actors.runs.failure_flags import run_call_name
 from orbit_lite.actors.runs.layout import FAILURES, OPEN, RUNS, SCHEDULES, SIGNALS, STEPS, TRACES, open_in
 from orbit_lite.actors.runs.rows import RunRow
@@ -25,7 +26,6 @@ from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN, Life
-from orbit_lite.node.admin.data.editor import Edit, Editor, Session
 
 #: The spaces whose keys begin with the uid of a run.
 _BY_UID: Final = (STEPS, FAILURES, SIGNALS)

@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from orbit_lite._base.system.shell import shell_word
+from orbit_lite.actors.admin.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite.actors.indexes.fields import shortened
 from orbit_lite.actors.model.limits import LARGEST_STATE, transaction_problem
 from orbit_lite.actors.runs.failure_flags import distrust_flags, lacks_failure_flag
@@ -24,16 +25,15 @@ from orbit_lite.actors.store.keys import NONE
 from orbit_lite.actors.store.ports import Store
 from orbit_lite.actors.store.prepared import prepared_state
 from orbit_lite.actors.store.rules import RecordsState
+from orbit_lite.actors.system import ActorSystem
 from orbit_lite.errors import ClusterError, CommitRefused, IndexNotReady, OrbitError, ParseError, quote
-from orbit_lite.model import AddressableReference, LaterCall
+from orbit_lite.model import AddressableReference, LaterCall, NodeView
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.records import QUEUED_RUN_DUES, RUNNING_RUN_DUES, Change, ChangeSet
 from orbit_lite.model.rows import IndexKey, SpaceChange
-from orbit_lite.node.admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
-from orbit_lite.node.admin.data.fences import Fences
-from orbit_lite.node.admin.node import Node
 from orbit_proto.orbit import lite
 
+#: Operators look for their commands in the log of the node.
 _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds before each retry of a commit that was refused because of an activation or an unfinished index.
@@ -147,13 +147,36 @@ class _Found(NamedTuple):
     calls: Sequence[str] = ()
 
 
-class Editor:
-    """Changes saved data on behalf of operators. The caller must check that the request comes from an operator."""
+class Fences(Protocol):
+    """Keeps active actors, on any node, from serving a state that an operator has replaced."""
 
-    def __init__(self, node: Node, journal: Journal, store: Store) -> None:
-        self.fences = Fences(node, journal)
-        self._node = node
-        self.registry = node.actors.registry
+    def around(self, actors: Sequence[str]) -> AbstractAsyncContextManager[list[int]]:
+        """Pause these actors during a block, which fills the yielded list with their new epochs. Raises OrbitError.
+
+        After the block, the activations with an older epoch end.
+        """
+
+
+class Editor:
+    """Changes saved data on behalf of operators. The caller must check that the request comes from an operator.
+
+    Args:
+        actors: the actor system of this node.
+        members: returns the members of the cluster.
+    """
+
+    def __init__(
+        self,
+        actors: ActorSystem,
+        members: Callable[[], Sequence[NodeView]],
+        fences: Fences,
+        journal: Journal,
+        store: Store,
+    ) -> None:
+        self.actors = actors
+        self.members = members
+        self._fences = fences
+        self.registry = actors.registry
         self.journal = journal
         self.store = store
 
@@ -164,7 +187,7 @@ class Editor:
         The first commit saves an audit record. The record counts as complete unless the block raises.
 
         Args:
-            operator: the result of `operator_of_call`.
+            operator: the name of the operator, for the audit record.
             action: a description of the command for people. It must not contain any actor's state.
         """
         session = Session(self, new_audit_record(operator, action, self.journal.now()))
@@ -201,11 +224,11 @@ class Editor:
 
     def hosted_types(self) -> set[str]:
         """Return the actor types that any member of the cluster hosts."""
-        return {name for view in self._node.directory.members() for name in view.node.capabilities.addressable_types}
+        return {name for view in self.members() for name in view.node.capabilities.addressable_types}
 
     def wake_filler(self, actor_type: str) -> None:
         """Wake the background task that fills the indexes of an actor type, if this node has the type's class."""
-        self._node.actors._queries._wake(actor_type)
+        self.actors._queries.wake_filler(actor_type)
 
     async def _commit(self, edits: Sequence[Edit], audit: lite.AuditRecord, revise: _Revise | None) -> list[int]:
         names = [actor_to_text(edit.actor) for edit in edits]
@@ -215,7 +238,7 @@ class Editor:
         pauses = iter(_PAUSES)
         while True:
             try:
-                async with self.fences.around(names) as epochs:
+                async with self._fences.around(names) as epochs:
                     return (await self._try(edits, epochs, revise))[:-1]
             except CommitRefused as error:
                 if not (error.retryable or isinstance(error, IndexNotReady)) or (pause := next(pauses, None)) is None:

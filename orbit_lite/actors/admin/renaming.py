@@ -20,6 +20,10 @@ from itertools import compress
 from typing import Final, NamedTuple
 
 from orbit_lite._base.runtime.outcomes import gather
+from orbit_lite.actors.admin.editor import Edit, Editor, Session
+from orbit_lite.actors.admin.merging import ScheduleMerge
+from orbit_lite.actors.admin.new_names import NewNames
+from orbit_lite.actors.admin.saved import count_into, saved_actors, scan
 from orbit_lite.actors.model.limits import LARGEST_ROWS, LONGEST_NAME, MOST_ROWS, rows_in
 from orbit_lite.actors.runs.layout import RUNS, STEPS
 from orbit_lite.actors.runs.reading import latest_rows
@@ -31,11 +35,6 @@ from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseErro
 from orbit_lite.model import AddressableReference, LaterCall, NodeStatus
 from orbit_lite.model.records import Change
 from orbit_lite.model.rows import GetRows, IndexKey, SavedActor, SpaceChange
-from orbit_lite.node.admin.data.editor import Edit, Editor, Session
-from orbit_lite.node.admin.data.merging import ScheduleMerge
-from orbit_lite.node.admin.data.new_names import NewNames
-from orbit_lite.node.admin.data.saved import count_into, saved_actors, scan
-from orbit_lite.node.admin.node import Node
 from orbit_proto.orbit import lite
 
 #: What one commit moves, roughly: actors or references, rows, and bytes.
@@ -84,10 +83,12 @@ class Rename:
     The constructor raises ParseError if the new name is invalid.
     """
 
-    def __init__(self, node: Node, editor: Editor, old: str, new: str) -> None:
+    def __init__(self, editor: Editor, old: str, new: str) -> None:
         if old == new or not 0 < len(new) <= LONGEST_NAME or ":" in new:
             raise ParseError(f"the new name must be another one, of 1 to {LONGEST_NAME} characters without ':'")
-        self._node, self._records, self._old, self._new = node, editor.journal, old, new
+        self._records = editor.journal
+        self._old = old
+        self._new = new
         self._scan = partial(scan, editor)
         #: The indexes in which moved actors must not take the value of one that the new type has already.
         self._unique: set[str] = set()
@@ -104,7 +105,7 @@ class Rename:
         The running totals are yielded after each batch of actors. Raises OrbitError if nothing is saved under the old
         type name, or if the rename is not possible.
         """
-        members = [view.node for view in self._node.directory.members() if view.node.status is not NodeStatus.STOPPED]
+        members = [view.node for view in self._editor.members() if view.node.status is not NodeStatus.STOPPED]
         if hosts := [str(node.id) for node in members if self._old in node.capabilities.addressable_types]:
             raise ClusterError(
                 f"nothing has changed: {quote(self._old)} is still hosted by {', '.join(hosts)}, where each call would "
@@ -125,7 +126,7 @@ class Rename:
                 occupied = [one.actor for one in await saved_actors(self._records, targets) if self._is_taken(one)]
                 taken += await self._plan_merges(occupied)
                 if any(part.actor.addressable_type == self._new for part in parts):
-                    indexes = self._node.actors.registry._catalog.indexes.get(self._new)
+                    indexes = self._editor.registry._catalog.indexes.get(self._new)
                     self._unique = {one.index for one in indexes.fields if one.is_unique} if indexes else set()
                 yield found
         if taken:
@@ -198,7 +199,7 @@ class Rename:
 
     async def _resume(self, actor: AddressableReference, run_id: str) -> None:
         with suppress(OrbitError):  # it stays paused, which `doctor` reports
-            await ask_by_node(self._node.actors, actor, Action.RESUME, run_id)()
+            await ask_by_node(self._editor.actors, actor, Action.RESUME, run_id)()
 
     # ------------------------------------------------------------ states and rows
 

@@ -10,6 +10,8 @@ from functools import partial
 from itertools import chain
 from typing import Final, TypeVar
 
+from orbit_lite.actors.admin.lines import Loss, end_line, line_of, loss_line, start_line
+from orbit_lite.actors.admin.records import OWN_TYPES
 from orbit_lite.actors.layouts import LAYOUTS
 from orbit_lite.actors.store.dump import Part, Snapshot, parts_of
 from orbit_lite.actors.store.journal import Journal
@@ -19,8 +21,6 @@ from orbit_lite.actors.store.sqlite.snapshot import reading
 from orbit_lite.actors.store.sqlite.tables import SqliteTables
 from orbit_lite.model.actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.rows import size_of
-from orbit_lite.node.admin.data.lines import Loss, end_line, line_of, loss_line, start_line
-from orbit_lite.node.admin.data.records import OWN_TYPES
 from orbit_lite.raft.driver import unix_ms
 from orbit_proto.orbit import lite
 

@@ -13,7 +13,6 @@ from orbit_lite.model import AddressableReference, StringKey
 from orbit_lite.model.json import parse_json, write_json
 from orbit_lite.model.records import Records
 from orbit_lite.model.rows import ActorPage, ScanActors
-from orbit_lite.rpc import current_call
 from orbit_proto.orbit import lite
 
 #: The type of the actors that store audit records.
@@ -22,18 +21,6 @@ AUDIT: Final = "$audit"
 MOST_NAMED: Final = 20
 _LONGEST: Final = 1_000
 _FIELDS: Final = ("at_ms", "operator", "action", "count", "actors", "is_complete")
-
-
-def operator_of_call(user: str = "") -> str:
-    """Return the name of the operator who makes the current gRPC call, for an audit record.
-
-    Args:
-        user: the name that the caller claims to have. It is used only if the caller has no certificate.
-    """
-    call = current_call()
-    if call is not None and call.identity is not None:
-        return call.identity.name
-    return f"{user or 'somebody'} at {'this node' if call is None else call.peer}"
 
 
 def new_audit_record(operator: str, action: str, now_ms: int) -> lite.AuditRecord:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from orbit_lite.actors.admin.lines import read_line
 from orbit_lite.actors.runs.layout import RUNS
 from orbit_lite.actors.runs.rows import RunRow
 from orbit_lite.actors.runs.states import ENDED
@@ -15,7 +16,6 @@ from orbit_lite.actors.workflows.actions import operation_in
 from orbit_lite.actors.workflows.keyed_calls import without_key
 from orbit_lite.errors import quote
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.node.admin.data.lines import read_line
 
 #: A call that is due within so many milliseconds may be made while its actor is being replaced.
 _MARGIN: Final = 60_000

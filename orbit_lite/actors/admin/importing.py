@@ -14,6 +14,10 @@ from dataclasses import replace
 from typing import Final, cast
 
 from orbit_lite._base.system.shell import shell_word
+from orbit_lite.actors.admin.editor import Edit, Editor, Session
+from orbit_lite.actors.admin.import_checks import Checks
+from orbit_lite.actors.admin.lines import END, LOSS, PARTIAL, read_line
+from orbit_lite.actors.admin.records import OWN_TYPES, RecordsAdministration
 from orbit_lite.actors.layouts import LAYOUTS
 from orbit_lite.actors.runs.failure_flags import VERDICT
 from orbit_lite.actors.state import UNFINISHED
@@ -23,10 +27,6 @@ from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.errors import ClusterError, IoError, OrbitError, ParseError, StateUnknown, quote
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.model.rows import ActorPage, IndexKey, ScanActors, ScanIndex, pack_index_keys, unpack_index_keys
-from orbit_lite.node.admin.data.editor import Edit, Editor, Session
-from orbit_lite.node.admin.data.import_checks import Checks
-from orbit_lite.node.admin.data.lines import END, LOSS, PARTIAL, read_line
-from orbit_lite.node.admin.data.records import OWN_TYPES, RecordsAdministration
 from orbit_proto.orbit import lite
 
 #: Most actors in one commit, and the bytes of their lines after which it takes no more.
@@ -91,7 +91,7 @@ class Import:
         The lines are kept in a temporary SQLite database until `commit` saves their actors.
         """
         if not self._line:
-            self._checks.saved_types = await RecordsAdministration(self._editor.journal, self._editor.store)._types()
+            self._checks.saved_types = await RecordsAdministration(self._editor.journal, self._editor.store).types()
         lines = (self._rest + data).splitlines(keepends=True)
         self._rest = lines.pop() if lines and not is_last and not lines[-1].endswith(b"\n") else b""
         actors: list[tuple[int, str]] = []

@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, cast
 
 from orbit_lite._base.text import meant_by, moment
+from orbit_lite.actors.admin.editor import Editor
+from orbit_lite.actors.admin.saved import is_collection
 from orbit_lite.actors.calls.parameters import binding_for
 from orbit_lite.actors.collections.discovery import Declarable
 from orbit_lite.actors.model.limits import LARGEST_STATE, change_problem, schedule_problem
@@ -28,8 +30,6 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import Change
 from orbit_lite.model.rows import IndexKey, SpaceChange
-from orbit_lite.node.admin.data.editor import Editor
-from orbit_lite.node.admin.data.saved import is_collection
 
 _RUN_ROWS: Final = {RUNS: RunRow.read, STEPS: StepRow.read, INBOX: Signal.read, SIGNALS: Signal.read}
 #: As milliseconds, this is in 1973; as seconds, in 5138.

@@ -16,6 +16,9 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
 from orbit_lite._base.annotations import annotations_of, signature
+from orbit_lite.actors.admin.exporting import TRANSACTION
+from orbit_lite.actors.admin.import_checks import check_call, read_collection
+from orbit_lite.actors.admin.saved import is_collection
 from orbit_lite.actors.collections.discovery import declare_collections
 from orbit_lite.actors.idempotency import read_method_note, reservation_id
 from orbit_lite.actors.layouts import Layout
@@ -45,9 +48,6 @@ from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, LaterCall, NodeId
 from orbit_lite.model.records import Change
 from orbit_lite.model.rows import SpaceChange
-from orbit_lite.node.admin.data.exporting import TRANSACTION
-from orbit_lite.node.admin.data.import_checks import check_call, read_collection
-from orbit_lite.node.admin.data.saved import is_collection
 
 #: The digest of the program under check. No saved row has it, so the replay treats the code as newly deployed.
 _NEXT_PROGRAM = "check"
