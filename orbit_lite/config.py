@@ -18,6 +18,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypeVar
 
+from orbit_lite._base.patterns import late_pattern
 from orbit_lite._base.text import path_of, trim
 from orbit_lite.errors import ConfigurationError, Status, quote
 
@@ -27,7 +28,7 @@ AUTO: Final = "auto"
 Auto = Literal["auto"]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, eq=False, repr=False)  # each further method would slow down every start
 class Kind:
     """The syntax and the valid values of a setting.
 
@@ -265,8 +266,8 @@ def _within(kind: Kind, low: float, high: float, allowed: str) -> Kind:
 
 _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
-_WHOLE = re.compile(r"[+-]?[0-9]{1,18}", re.ASCII)
-_NUMBER = re.compile(r"[+-]?[0-9]{1,18}(\.[0-9]{1,18})?([eE][+-]?[0-9]{1,2})?", re.ASCII)
+_WHOLE = late_pattern(r"[+-]?[0-9]{1,18}", re.ASCII)
+_NUMBER = late_pattern(r"[+-]?[0-9]{1,18}(\.[0-9]{1,18})?([eE][+-]?[0-9]{1,2})?", re.ASCII)
 
 
 def _read_text(value: object) -> str:

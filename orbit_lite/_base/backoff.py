@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from orbit_lite._base.late_methods import frozen_dataclass
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_dataclass()
 class Backoff:
     """Exponential backoff with jitter, so that callers that failed together do not retry together.
 

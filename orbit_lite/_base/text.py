@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import IO
 
 from orbit_lite._base.caches import lru_cache
+from orbit_lite._base.patterns import late_pattern
 
 #: Most bytes of a file with settings or a password. Real ones have a few KB; a larger one was named by mistake.
 SETTINGS_LIMIT = 1 << 20
 #: What comes along unseen when a value is copied: blanks of all kinds, the zero-width space and the byte order mark.
 _UNSEEN = " \t\r\n\v\f\x85\xa0\u2007\u2009\u200b\u202f\u3000\ufeff"
-_VARIABLE = re.compile(r"\$\{?[A-Za-z_]\w*\}?|%[A-Za-z_]\w*%")
+_VARIABLE = late_pattern(r"\$\{?[A-Za-z_]\w*\}?|%[A-Za-z_]\w*%")
 
 
 def decode(data: bytes) -> str:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from orbit_lite._base.late_methods import frozen_dataclass
 from orbit_lite.config import Config, size, whole
 from orbit_lite.errors import SerializationError, Status
 
@@ -52,7 +51,7 @@ class SymbolNotFound(DescriptorError):
     orb_code = "ORB-1506"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@frozen_dataclass(kw_only=True)
 class CodecLimits(Config):
     """The largest messages that `decode` accepts."""
 

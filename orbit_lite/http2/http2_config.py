@@ -4,12 +4,9 @@ Each limit stops a known attack: rapid reset (CVE-2023-44487), MadeYouReset (CVE
 PING, SETTINGS and empty frames (CVE-2019-9511 to 9518), HPACK bombs. A well-behaved peer does not reach them.
 """
 
-# ruff: noqa: RUF009  # the calls declare fields
-
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from orbit_lite._base.late_methods import frozen_dataclass
 from orbit_lite.config import AUTO, Auto, Config, _OptionalSeconds, _Seconds, flag, number, seconds, size, whole
 
 KIB = 1 << 10
@@ -18,7 +15,7 @@ DEFAULT_WINDOW = 65_535  # RFC 9113 §6.9.2
 LARGEST_WINDOW = (1 << 31) - 1
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@frozen_dataclass(kw_only=True)
 class Http2Config(Config):
     """Settings of one end of a connection."""
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass, field
+from dataclasses import field
 from operator import attrgetter
 from typing import NamedTuple, Protocol
 
 from orbit_lite._base.caches import lru_cache
+from orbit_lite._base.late_methods import frozen_dataclass
 from orbit_lite.rpc.wire.serialization import encoder
 
 
@@ -44,7 +45,7 @@ UNARY = Cardinality.UNARY_UNARY
 _FIELDS = attrgetter("path", "client_streaming", "server_streaming", "request_type", "reply_type")
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_dataclass()
 class Method:
     """The definition of a gRPC method: its path, which sides are streams, and its message types.
 

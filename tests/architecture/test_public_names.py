@@ -72,7 +72,7 @@ def test_an_unknown_name_is_an_attribute_error() -> None:
 def test_importing_the_package_loads_only_what_finds_names() -> None:
     program = "import sys, orbit_lite; print(*(m for m in sys.modules if m.startswith(('orbit_lite.', 'betterproto'))))"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
-    finders = "exports", "lazy", "lazy_imports", "left_out", "runtime", "runtime.grpclib_guards"
+    finders = "exports", "lazy", "lazy_imports", "left_out", "runtime", "runtime.import_hooks"
     assert set(loaded) == {"orbit_lite._base", *(f"orbit_lite._base.{name}" for name in finders)}
 
 

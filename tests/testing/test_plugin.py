@@ -67,7 +67,7 @@ def test_a_run_that_uses_none_of_it_loads_none_of_it(tmp_path: Path) -> None:
         def test_nothing():
             assert "orbit_lite.testing.plugin" in sys.modules
             loaded = {name for name in sys.modules if name.startswith("orbit_lite")}
-            names = "exports", "lazy", "lazy_imports", "left_out", "runtime", "runtime.grpclib_guards"
+            names = "exports", "lazy", "lazy_imports", "left_out", "runtime", "runtime.import_hooks"
             finders = {"orbit_lite._base", *(f"orbit_lite._base.{name}" for name in names)}
             assert loaded == {"orbit_lite", *finders, "orbit_lite.testing", "orbit_lite.testing.plugin"}
     """

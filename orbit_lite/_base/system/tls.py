@@ -12,17 +12,18 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from orbit_lite._base.patterns import late_pattern
 from orbit_lite._base.system import IS_WINDOWS
 
 if TYPE_CHECKING:
     import ssl
 
-_CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----.*?-----END \1-----", re.DOTALL)
-_LOCKED_KEY: Final = re.compile(rb"-----BEGIN ENCRYPTED PRIVATE KEY-----|Proc-Type: 4,ENCRYPTED")
+_CERTIFICATE: Final = late_pattern(rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----.*?-----END \1-----", re.DOTALL)
+_LOCKED_KEY: Final = late_pattern(rb"-----BEGIN ENCRYPTED PRIVATE KEY-----|Proc-Type: 4,ENCRYPTED")
 #: OpenSSL's reasons for another certificate's key: of the same kind, and of another kind.
-_OTHER_KEY: Final = re.compile("KEY_VALUES_MISMATCH|NO_CERTIFICATE_ASSIGNED")
+_OTHER_KEY: Final = late_pattern("KEY_VALUES_MISMATCH|NO_CERTIFICATE_ASSIGNED")
 #: OpenSSL's reasons for a text in which it finds no key or certificate.
-_UNREADABLE: Final = re.compile("PEM|no start line|NO_CERTIFICATE_OR_CRL_FOUND")
+_UNREADABLE: Final = late_pattern("PEM|no start line|NO_CERTIFICATE_OR_CRL_FOUND")
 
 
 def add_missing_roots(context: ssl.SSLContext) -> None:

@@ -16,6 +16,7 @@ from typing import Any
 import betterproto.lib.google.protobuf as pb
 from betterproto.casing import camel_case, safe_snake_case, snake_case
 
+from orbit_lite._base.patterns import late_pattern
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.messages import MAX_DEPTH, JsonError, known_class, located
 from orbit_lite.codec._json.reader import Reader
@@ -39,7 +40,7 @@ _STRICT = (str, int)
 _NO_LISTS = (str, bytes, Mapping)
 
 #: Finds the seventh to ninth digit of a time's fraction.
-_BELOW_MICROSECOND = re.compile(r":\d\d[.,]\d{6}(\d{1,3})", re.ASCII)
+_BELOW_MICROSECOND = late_pattern(r":\d\d[.,]\d{6}(\d{1,3})", re.ASCII)
 
 #: For each field's name: its position, its key in a dict, its column, and the function for its usual values, if any.
 _Layout = Mapping[str, tuple[int, str, Column, Convert | None]]

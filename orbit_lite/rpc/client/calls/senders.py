@@ -62,7 +62,7 @@ class Senders:
             self.fail(error)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True, repr=False)
 class _LateSender:
     """The callback of a task that has sent on a call which has ended. The callbacks of one method are equal."""
 

@@ -1,8 +1,11 @@
-"""Makes grpclib's `Server` honour the `__guard__` of a service. It would otherwise serve everybody.
+"""Adds a step to the imports of two other packages, which offer no hook of their own.
 
-A service may derive from anybody's class or from none, so only the server can see every guard. grpclib offers no hook
-for that, so its constructor is wrapped. That happens when the program imports it, since the import takes long.
-Services without a guard are passed on unchanged.
+grpclib's `Server` must honour the `__guard__` of a service, or it would serve everybody. A service may derive from
+anybody's class or from none, so only the server can see every guard. So its constructor is wrapped. That happens when
+the program imports it, since the import takes long. Services without a guard are passed on unchanged.
+
+betterproto imports two modules that it rarely needs, and that take a tenth of a short program's start. Python 3.15 is
+told to load them at their first use.
 """
 
 from __future__ import annotations
@@ -19,22 +22,27 @@ if TYPE_CHECKING:
     from _typeshed.importlib import MetaPathFinderProtocol
 
 _SERVER = "grpclib.server"
+_BETTERPROTO = "betterproto"
+_WATCHED = (_SERVER, _BETTERPROTO) if sys.version_info >= (3, 15) else (_SERVER,)
+
+#: The first is for `betterproto.__version__`, and the second for times in the dicts of betterproto's own classes.
+_LATE_FOR_BETTERPROTO = ("betterproto._version", "dateutil.parser")
 
 
 def install() -> None:
-    """Wrap the constructor of grpclib's server now if it is loaded, and otherwise when it loads."""
+    """Watch the imports from now on. If grpclib's server is loaded already, wrap its constructor at once."""
     sys.meta_path.insert(0, _Finder())
     if sys.modules.get(_SERVER) is not None:
         _wrap_constructor(importlib.import_module(_SERVER))  # waits if another thread is still importing it
 
 
 class _Finder:
-    """Lets the other finders find grpclib's server, and adds a step to its loader."""
+    """Lets the other finders find the watched modules, and adds a step to their loaders."""
 
     _is_asking = False  # Python holds its import lock while it asks a finder
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
-        if name != _SERVER or self._is_asking:  # another finder may ask this one in turn
+        if name not in _WATCHED or self._is_asking:  # another finder may ask this one in turn
             return None
         self._is_asking = True
         try:
@@ -54,7 +62,7 @@ class _Finder:
 
 
 class _Loader:
-    """Stands in for the loader of grpclib's server, until that module runs."""
+    """Stands in for the loader of a watched module, until that module runs."""
 
     def __init__(self, loader: Any) -> None:
         self._loader = loader
@@ -64,8 +72,11 @@ class _Loader:
 
     def exec_module(self, module: Any) -> None:
         module.__loader__ = module.__spec__.loader = self._loader
+        if module.__name__ == _BETTERPROTO:
+            module.__lazy_modules__ = _LATE_FOR_BETTERPROTO
         self._loader.exec_module(module)
-        _wrap_constructor(module)
+        if module.__name__ == _SERVER:
+            _wrap_constructor(module)
 
 
 def _wrap_constructor(module: ModuleType) -> None:
