@@ -51,7 +51,8 @@ _MOST_FIELDS = 4000
 def _keep_type_hints(*classes: Any) -> None:
     """Let betterproto evaluate the annotations of these classes once, instead of twice for each field."""
     for cls in classes:
-        cls._type_hints = classmethod(cache(cls._type_hints.__func__))
+        hints_of: Any = cache(cls._type_hints.__func__)
+        cls._type_hints = classmethod(hints_of)
 
 
 _keep_type_hints(
