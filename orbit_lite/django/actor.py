@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from orbit_lite._base.runtime.program import LOADED_WITH
 from orbit_lite.actors import ActorContext, actor, read_only
+from orbit_lite.actors.jobs import runs
 from orbit_lite.actors.runs.failures import Failure
 from orbit_lite.actors.runs.states import RunState
 from orbit_lite.django.attempts import TaskAttempt
@@ -19,7 +20,6 @@ from orbit_lite.django.options import Options, TaskOptions, name_in_cluster
 from orbit_lite.django.results import Attempt, Call, Report, error_of
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import Json, KeyKind
-from orbit_lite.node.jobs import runs
 from orbit_lite.node.jobs.feeders import FEEDER, Feeder
 
 

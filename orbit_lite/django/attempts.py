@@ -17,11 +17,11 @@ from typing import Any
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
 from orbit_lite._base.runtime.django import close_connections
+from orbit_lite.actors.jobs import runs
 from orbit_lite.actors.runs.failures import class_path
 from orbit_lite.actors.threads import NotBegun
 from orbit_lite.django.interface import Task, TaskContext, TaskResult, signals
 from orbit_lite.django.results import Attempt, Report, as_json, error_of, result_of
-from orbit_lite.node.jobs import runs
 from orbit_lite.telemetry.tracebacks import traceback_text
 
 

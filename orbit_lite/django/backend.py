@@ -17,6 +17,7 @@ from django.apps import apps
 from django.core import checks
 
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors.jobs.runs import Start
 from orbit_lite.actors.ports import ActorCaller
 from orbit_lite.django.actor import actor_class, start_of
 from orbit_lite.django.checks import enlarge_pools, log_problems
@@ -39,7 +40,6 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.node.jobs.feeders import FedNode, Stop
 from orbit_lite.node.jobs.local_nodes import local_nodes
 from orbit_lite.node.jobs.routes import Route, Router
-from orbit_lite.node.jobs.runs import Start
 
 _ID = re.compile(r"([0-9a-f]{16})-[0-9a-f]{32}")
 _WHERE_TASKS_ARE = "A node has the tasks of each application's tasks.py, and those that the URLconf imports."

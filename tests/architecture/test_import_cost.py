@@ -52,7 +52,7 @@ UNUSED_BY_BANK = """
 actors.workflows.execution actors.workflows.replay actors.workflows.primitives
 actors.workflows.control.hosting actors.workflows.activation.host
 node.backup.archive storage.backup node.backup.keys node.backup.online node.backup.restore
-actors.store.postgres actors.store.sqlite.salvage
+actors.store.postgres actors.store.sqlite.salvage actors.hosting.shards
 actors.admin.exporting actors.admin.importing actors.admin.renaming node.admin.doctor
 cli django etcd directory.etcd grpcio node.shards node.testing testing node.admin.page.application node.admin.page.port
 """

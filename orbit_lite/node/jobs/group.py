@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+from orbit_lite.actors.jobs.definition import JobDefinition, JobOptions, check_name
 from orbit_lite.actors.registry import ActorGroup
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.node.jobs.definition import JobDefinition, JobOptions, check_name
 from orbit_lite.node.jobs.job import Job
 from orbit_lite.node.jobs.routes import Router
 

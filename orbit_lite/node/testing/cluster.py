@@ -128,7 +128,7 @@ class MemoryCluster(ActorAccess):
         self._world.clean_up()
         for member in self._cluster.members:
             if hasattr(member, "system"):  # it has started
-                member.system._shared.threads.close()
+                member.wiring.hosting.threads.close()
 
     def _watch(self, task: asyncio.Task[_Result]) -> _Result:
         while not task.done():

@@ -21,11 +21,11 @@ from django.db.backends.signals import connection_created
 from django.utils import timezone
 
 from orbit_lite import AddressableNotFound, OrbitNode, OverloadedError, SerializationError
+from orbit_lite.actors.jobs.runs import Start
 from orbit_lite.django import claims, feeder, setup
 from orbit_lite.django.claims import new_claim
 from orbit_lite.django.table import Table
 from orbit_lite.model import NodeId
-from orbit_lite.node.jobs.runs import Start
 from orbit_lite.testing import MemoryNode
 from store import tasks
 from store.checks import finished

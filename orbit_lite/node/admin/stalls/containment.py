@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from orbit_lite._base.runtime.debuggers import is_debugged
 from orbit_lite.actors.calls.probation import Probation
+from orbit_lite.actors.threads import Threads
 from orbit_lite.directory.replicated.service import STUCK_PATH, stuck_report
 from orbit_lite.errors import ClusterError
 from orbit_lite.model import AddressableReference, NodeId
@@ -44,6 +45,7 @@ class Containment:
 
     node: Node
     routes: Routes
+    threads: Threads
     probation: Probation
     stalls: Stalls
     voters: Callable[[], Sequence[str]]
@@ -57,6 +59,8 @@ class Containment:
         self.part = Watchdog(
             self.node.actors,
             self.node.config,
+            self.threads,
+            self.probation,
             note=self.note,
             recipients=self._recipients,
             make_pool=self.make_pool,

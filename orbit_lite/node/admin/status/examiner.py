@@ -19,6 +19,7 @@ from orbit_lite._base.background import create_task
 from orbit_lite._base.runtime.outcomes import future_of
 from orbit_lite._base.system.files import sync_whole
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.actors.calls.deploys import Deploys
 from orbit_lite.actors.store.data_dir import store_folders
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId, NodeView
@@ -62,7 +63,8 @@ _EXPIRY = "orbit_tls_cert_expiry_seconds"
 class Examiner:
     """Measures one node for `DiagnosisService`, and owns its flight recorder, the list of its recent events."""
 
-    def __init__(self, node: Node, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
+    def __init__(self, node: Node, call_etcd: Callable[[], Awaitable[Sequence[Contact]]], deploys: Deploys) -> None:
+        self._deploys = deploys
         self._call_etcd = call_etcd
         self._node = node
         self.recorder = Recorder()
@@ -146,10 +148,9 @@ class Examiner:
 
     async def _refusals(self) -> tuple[str, ...]:
         """Return why the node refuses the calls of some classes. It returns none while the store does not answer."""
-        if (deploys := self._node.actors._shared.deploys) is not None:
-            with suppress(OrbitError, TimeoutError):
-                async with asyncio.timeout(_PATIENCE):
-                    return tuple(await deploys.refusals())
+        with suppress(OrbitError, TimeoutError):
+            async with asyncio.timeout(_PATIENCE):
+                return tuple(await self._deploys.refusals())
         return ()
 
     async def _measure_disk(self) -> tuple[float | None, Disk | None]:

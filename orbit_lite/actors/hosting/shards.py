@@ -1,4 +1,4 @@
-"""The actor system of one shard. That of shard 0, `NodeActors`, also acts for the others through the supervisor."""
+"""The actor system of one shard. `node.shards.supervisor` derives that of shard 0, which also acts for the others."""
 
 from __future__ import annotations
 
