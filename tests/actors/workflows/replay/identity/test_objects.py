@@ -17,9 +17,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite import ActorContext, ActorRef
 from orbit_lite.actors.workflows.replay.identity.arguments import may_have_objects, plain_text
 from orbit_lite.actors.workflows.replay.identity.copies import deep_copy
 from orbit_lite.actors.workflows.replay.identity.data import data_digests, function_digest
+from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.testing import virtual_time
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
@@ -232,6 +234,12 @@ def test_the_digest_stays_the_same_on_every_python_and_in_every_release():
     actor = Box(1)
     method = work.__get__(actor)
     assert function_digest(method, actor) == data_digests(method, (), {id(actor)})[0]
+
+
+def test_the_digest_of_a_step_that_takes_a_context_is_the_one_that_releases_have_saved():
+    context = ActorContext(AddressableReference.of("Order", "77"), NodeId("a"), None, None)
+    assert digest(context) == digest(ActorRef(None, context.reference)) == "f3ab99504a82"
+    assert data_digests(context.transact, (), ())[0] == "d219351400fb"
 
 
 def test_a_text_with_the_word_ellipsis_counts_as_an_object_as_in_saved_rows():
