@@ -2,6 +2,8 @@
 
 Only the step's own workflow reads the result, so it can keep more than a reply: time zones, and the floats that JSON
 has no number for. Those floats stand in the JSON as the texts "nan", "inf" and "-inf".
+
+A quoted or postponed annotation may name a class of an enclosing function, if the function's body uses that class.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Replaces the old name of a renamed actor type in saved rows and scheduled calls. It does no I/O."""
+"""Replaces the old name of a renamed actor type in saved rows and scheduled calls. It does no I/O.
+
+A run that launches on a renamed type does not pause once the rename has ended.
+"""
 
 from __future__ import annotations
 

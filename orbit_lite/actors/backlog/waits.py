@@ -7,6 +7,9 @@ no message. A deadline that is sent cannot move, so such a call travels with `SP
 enforces the true limit. The receiving node watches the call too, with the calls that its method makes.
 
 A wait for a run that is in a backlog extends a step's limit, too, but a worker process's wait for a launch does not.
+
+A limit is extended with an error of about a tenth. A wait for placement or a commit does count in a call's first
+second, or while the node has no lease.
 """
 
 from __future__ import annotations

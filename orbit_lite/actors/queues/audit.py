@@ -3,6 +3,9 @@
 No run polls. A run that waits for long has a *waiting flag*: a scheduled call that never falls due, at a time that
 stands for its workflow. A flag that no grant removes eventually becomes the oldest. So a node reads only the oldest
 flags, however many runs wait. It reads a whole batch, since a rolling deploy mixes the flags of two queues.
+
+The runs of a workflow that has moved follow at 100 a second. A queue notices a deleted run within about a minute, and a
+restored run without a slot queues again.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ Such a run is a lender: it shares its slot with one child at a time. A holder is
     idle        while it has children, and they all wait. Its first child may have its slot.
 
 All this is in memory only. It follows from the rows of the holders and of the waiting children.
+
+A queue exceeds `concurrency_per_key` by one child if parents wait for each other's keys.
 """
 
 from __future__ import annotations

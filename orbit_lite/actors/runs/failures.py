@@ -6,6 +6,10 @@ caller or workflow gets them. Earlier releases would never delete them, so they 
     key                                 the row is that of
     uid, `RunRow.first`                 the workflow's own code
     uid, `RunRow.first`, step, slot     an attempt of a step
+
+An attempt has no traceback if its node crashed, or the cluster could not serve it.
+
+Secrets in the URLs of a step's error are also redacted in logs, commands and the admin page.
 """
 
 from __future__ import annotations

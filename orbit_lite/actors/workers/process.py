@@ -1,4 +1,9 @@
-"""The program of a worker: it answers its node's requests, one at a time, until the node kills it."""
+"""The program of a worker: it answers its node's requests, one at a time, until the node kills it.
+
+A worker's imports do not count towards a step's timeout, and its prints reach the node. It ignores SIGTERM and Ctrl-C,
+and is killed with its node. On Linux and macOS, a child that starts its own session or process group survives its
+worker.
+"""
 
 from __future__ import annotations
 

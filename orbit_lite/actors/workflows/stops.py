@@ -2,6 +2,10 @@
 
 The descendants hear of a stop only once it is saved. So a method, step or transaction that stops a run waits after its
 own commit.
+
+A run whose result is being saved completes despite a termination. If a cancelled step that changes actors fails, the
+workflow gets CancelledError instead. The descendants are reached later if `cancel` raises TimeoutError, or if a crash
+repeats the calling code after its commit.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A late event loop slows launches, too. Runs that wake up are slowed, but never refused. Other calls pass a waiting
 launch.
+
+Launches by steps, jobs, scheduled calls and transactions do not wait, also from a worker or `asyncio.to_thread`.
+`status`, `cancel` and `terminate` get through within a second.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A run's row alone says whether the run holds a slot, and the queue reads the rows of its holders. So no way to end a run
 can leak a slot. Only a thread that outlives its step keeps the slot for longer; see `Reports.end`.
 `control.dequeuing` begins a run that has got its slot.
+
+A queued run keeps its signals, and its timers have not started. If it is cancelled, its cleanup needs no slot.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A paused run has only its failure flag, and nothing activates its actor. So each node reads the flags: after its start,
 whenever the members change, and once a minute. The actor's own node decides whether the run goes on; see
 `Steering.try_code`.
+
+`actors check` and a test's `restart(actors=…)` always count as a deploy. A deploy resumes no queue or restore.
 """
 
 from __future__ import annotations

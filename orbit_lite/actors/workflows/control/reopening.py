@@ -2,6 +2,8 @@
 
 A position is that of `replay.history`: the number of an outcome's row plus one. The point of a failure is the position
 from which the run has only cleaned up.
+
+After a forced retry, a step that has begun since the failure is not repeated for the same arguments.
 """
 
 from __future__ import annotations

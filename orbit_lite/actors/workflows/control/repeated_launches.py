@@ -2,6 +2,9 @@
 
 A launch repeats the first one if it has the same arguments. It also does if the library has run the code that made the
 first one again, as for a retry. That code may pass a new time or uuid, and a refusal would stop it for good.
+
+An argument whose class has changed since the first launch is not compared, and after `start_over` no argument with a
+class is. An operator's retry of a run that `rerun` has replaced runs it beside the newest.
 """
 
 from __future__ import annotations

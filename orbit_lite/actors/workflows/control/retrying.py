@@ -1,4 +1,9 @@
-"""Retries a failed run under the same id. A trial replay of its code first shows whether a retry can help."""
+"""Retries a failed run under the same id. A trial replay of its code first shows whether a retry can help.
+
+If a step that has read `step_key()` gets other plain arguments, the retry pauses. Calling an actor on another node or
+shard counts as reading the key. After a forced retry, an idempotency key or an `id` still refuses other arguments while
+it lasts.
+"""
 
 from __future__ import annotations
 

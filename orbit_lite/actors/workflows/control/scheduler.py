@@ -15,6 +15,8 @@ After the clock was set back, the saved time lies further ahead than the rule's 
 instead. The actor knows which times of a cron rule have fired, and starts no run for those.
 
 Times are Unix milliseconds.
+
+A class that was removed whole may start one run for its absence when it comes back.
 """
 
 from __future__ import annotations

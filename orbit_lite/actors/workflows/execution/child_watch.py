@@ -2,6 +2,8 @@
 
 The end of a child comes as a signal. If a deletion or a restore has lost that signal, or the child cannot start, only
 the child's row tells. So the parent checks those rows, at growing intervals, and shows the first problem as its own.
+
+The parent checks at least daily, and at `resume`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """Tracks added requests: the new steps, waits and timers that changed code asks for before rows that are saved.
 
 An added request may run only after `proof` has shown that the code reaches the saved rows whatever the request returns.
+
+If an added step's real result makes the code fail or skip a saved step, the run pauses after that step. If the step
+fails and the run pauses, `resume` tries it again. If a further deploy gives the run another reason to pause, `resume`
+only shows that reason. A sleep that has begun keeps its end after added steps; after an added wait or sleep, it does so
+only if a trial reaches it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Implements `ActorContext.patched`, so that a run that has already passed a changed place keeps the old code path.
 
 Each patch has a row, which saves the position from which on `patched` returns True.
+
+Several places with one name share the first answer.
+
+A run inside a patched branch pauses under code that has neither the patch nor that branch's step.
 """
 
 from __future__ import annotations

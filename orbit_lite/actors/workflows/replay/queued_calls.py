@@ -4,6 +4,8 @@ The call stays a part of the calling run, so arguments, exceptions and signals b
 for a slot first, in a request of the kind SLOT. The replay's owner gets the slots from the queue.
 
 If a deploy gives a queue to a workflow that a run calls in a loop, the queue applies from the loop's next round.
+
+The call always inherits `queue_key` and `priority`. A call through `super()` needs no slot.
 """
 
 from __future__ import annotations

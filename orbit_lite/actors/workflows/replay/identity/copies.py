@@ -3,6 +3,8 @@
 Python's own collections and records are copied. All other objects are shared with the original. So is a record that
 something else keeps track of, such as a row of an ORM: it holds an opaque object outside its fields, and a copy would
 share that object.
+
+Objects with `__del__` and the object of a bound method are shared, too.
 """
 
 from __future__ import annotations
