@@ -3,6 +3,13 @@
 Such an id is "=", a digest of the key, ":", and a digest of method and arguments. No other id begins with "=", and a
 key's own text is never part of an id. The call's answer is stored under the whole id, and a *key reservation* under the
 part before the colon. A reservation without the answer shows that another call has used the key.
+
+A result survives `del self.state`, until it is erased.
+
+`later(every=…)` takes no key.
+
+A refused or timed-out call stores nothing, so a repeat runs. Its repeated calls of other durable actors do not run
+twice.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 It travels as JSON: the name of the registered class, the `args`, and the attributes. Among the attributes, names with
 two underscores say which subclass it is and how values were converted; a caller that does not know them skips them.
 The caller's copy is made without calling `__init__`, which may take other arguments.
+
+A value that cannot be sent becomes a short text.
 """
 
 from __future__ import annotations

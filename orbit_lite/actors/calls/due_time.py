@@ -1,4 +1,7 @@
-"""Gives a scheduled method and a job a time that is the same in each of their runs."""
+"""Gives a scheduled method and a job a time that is the same in each of their runs.
+
+A repeating call keeps its time while that round is retried, also by an operator. Otherwise the next round has its own.
+"""
 
 from __future__ import annotations
 

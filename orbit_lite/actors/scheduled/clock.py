@@ -3,6 +3,8 @@
 It is this machine's time, unless the clocks of the other members outvote it. If two clocks disagree, the earlier time
 counts: a call may be late, but not early. The monotonic clock advances the other members' times between readings, so a
 sudden jump of this machine's clock is outvoted at once.
+
+One node's wrong clock makes no call or workflow timer more than about a second early.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What a scheduled call holds: its arguments, when it is due, and when it repeats. Times are Unix milliseconds."""
+"""What a scheduled call holds: its arguments, when it is due, and when it repeats. Times are Unix milliseconds.
+
+`later` raises at once for a wrong key or time. If the node has the target's class, it also checks the method and the
+arguments, and saves their names.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 To all other code it is an `async def` method, so it has an ordinary turn. The one difference is that nothing can cancel
 a thread. So a call knows its jobs. If the call ends before them, its caller gets the error at once, but its actor stays
 busy, and is rolled back only after the jobs have ended; see `calls.serving`.
+
+A transaction's function still runs in the event loop, and must not block.
 """
 
 from __future__ import annotations

@@ -11,6 +11,11 @@ intervals. The values of collections that such a task may hold are compared, too
 
 A call can outlast its method, while the node checks a `Unique` value or ends a cancelled transaction. A task's change
 in that gap belongs to the call, and can be lost even if the method's own change is saved.
+
+A task also gets the frozen copy inside a transaction, if its method is `@read_only`, and once the actor was
+deactivated. With `asyncio.eager_task_factory`, a task's first call or change belongs to the method that starts it.
+
+A task's violation of a `Unique` field is logged and rolled back, and the calls since then raise CommitRefused.
 """
 
 from __future__ import annotations

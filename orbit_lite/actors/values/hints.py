@@ -2,6 +2,8 @@
 
 Constraints, such as `Annotated[int, Gt(0)]`, come from annotated-types and pydantic. We import neither library: an
 annotation can only have their constraints if the user has imported them. A *remark* is an item of `Annotated` metadata.
+
+Constraints such as `PositiveInt` are checked even outside a pydantic model.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ This module has no code for individual operations. The client runs on a `LoopThr
 it returns into a synchronous form: it waits for a coroutine, and wraps an object that has asynchronous methods. Only a
 transaction goes the other way: its function is sent back to the waiting thread, and runs there in the transaction's
 context.
+
+A transaction whose `timeout` expires is rolled back. Its `def` function cannot be interrupted, so its next call raises.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A client that calls actors from a program outside the cluster."""
+"""A client that calls actors from a program outside the cluster.
+
+The client notices a frozen node once the cluster has replaced it, or after 15 s without Raft, etcd or PostgreSQL.
+
+Calls in a transaction are not hedged.
+"""
 
 from __future__ import annotations
 
