@@ -5,6 +5,11 @@ and may not even have happened: an overdue call is only presumed lost. So a user
 that does not clear it. Any other call *rests*: it is tried again after a long pause.
 
 The history stands at the start of the call's saved `problem`, since it must outlast the records of `Probation`.
+
+Waiting for its thread, its tasks or `on_activate` counts as running. A rest lasts at most about an hour, skips a
+repeating call's times, and is one of the call's 20 attempts. A call to a queue never rests. A scheduled call is parked
+at once if a call that it makes has taken down two other nodes. If a step's call is lost with its run, only the run
+counts the crash.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 There is no coordinator. `Placement` gives an actor the same preferred node on every node. So each node finds its own
 actors that belong elsewhere, and deactivates them as if they were idle. Their next call places them again. The
 directory's epochs rule out a double activation, and a crash in the middle leaves nothing to repair.
+
+`@read_only` calls wait up to 2 s for an actor's move. `orbit-lite rebalance` moves nothing while an active node does
+not answer.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 Deleted data stays in the log's entries, in rows that were only hidden, in kept answers, in SQLite's unused space and in
 its -wal files. Removing it with each commit would slow the commits, so each member does it all at once, on its own.
+
+An erasure waits while the member sends a copy, and a missed one follows about 20 minutes after the start. A retry of a
+call whose result is erased gets an error, and does not run again.
+
+Calls go on during an erasure, but over 64 MiB of changes meanwhile make it fail.
 """
 
 from __future__ import annotations

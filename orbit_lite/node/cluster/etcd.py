@@ -1,4 +1,12 @@
-"""A node's membership in a cluster whose directory is in etcd or PostgreSQL."""
+"""A node's membership in a cluster whose directory is in etcd or PostgreSQL.
+
+If a node is killed and restarts at once, its actors restart one `failover_timeout` after its start. After a crash, new
+actors in its partitions wait 1.7 times `failover_timeout`. A node whose key or lease is deleted stops its actors, and
+registers again. A node with state in Raft loses its actors after `lease_duration` without a quorum. If a node reaches
+etcd, but others cannot reach it, its actors are unavailable until a partition's new owner removes it after
+`failover_timeout`. An only node that pauses at a `breakpoint()` keeps its lease, and only the actors in further shards
+restart.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which members of a cluster vote, and why some do not vote yet."""
+"""Which members of a cluster vote, and why some do not vote yet.
+
+A learner is promoted once it has the whole state, and lags by less than `election_timeout_min`.
+"""
 
 from __future__ import annotations
 

@@ -7,4 +7,6 @@ directory knows only nodes, and `node.services.actors.routes` narrows its answer
     shard 0                                        each other shard
     supervisor   starts, replaces ──── slot ────►  shard     runs the actors
     proxy        serves the ports ◄─── link ────►  remote    Directory and Records, through shard 0
+
+Log handlers that a module does not create on import run in shard 0, and get all records, with the field `shard`.
 """

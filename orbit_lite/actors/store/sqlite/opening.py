@@ -2,6 +2,8 @@
 
 No records are lost: the log or the other members have them, as `actors.store.folder` has checked. The old file is kept
 under another name.
+
+A damaged file is renamed to `actors.db.damaged`, and only the latest such file stays.
 """
 
 from __future__ import annotations

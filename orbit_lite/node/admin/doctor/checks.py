@@ -2,6 +2,9 @@
 
 This module does no I/O: `visits` asks the nodes. Each check is a function that yields its findings. A check that finds
 nothing bad usually gives one finding that is fine, so that people see what was checked.
+
+Free disk space gets advice below the size of the node's data or 1 GiB. It is `bad` below a tenth of the data or 100
+MiB.
 """
 
 from __future__ import annotations

@@ -6,4 +6,8 @@ is slow. A node that has died counts in *Methods* for a minute after its last re
 
 *Methods* has failing methods first, and then the slowest. *Waiting* reads the first 100 scheduled calls. A parked call
 has no button there if its name and its actor's have over 2,000 characters together.
+
+A search takes a label as the page shows it, a plain id, or the start of a key. If that finds nothing, it ignores the
+blanks around the text. The search for runs reads a text as an actor's label only if no run has it as its id. The format
+of `/events` is unstable.
 """

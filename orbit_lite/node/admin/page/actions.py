@@ -1,6 +1,8 @@
 """Carries out an operator's requests on the admin page: changes to the cluster, and browsing and calling actors.
 
 Keys, states and values go to the page as text, since JavaScript would round large integers.
+
+An operator may call methods without the role `client`. The node logs an operator's actions, and audits each such call.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Limits the damage of a blocked event loop: reports it to other members, and ends the process if it lasts too long.
 
 It also answers whether a call has crashed this node.
+
+A blocking actor stays on its node only with at least three Raft voters, or with `--directory` and at most 16 nodes. It
+also moves if it holds the GIL. Shards in subinterpreters are not checked.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ the same however many calls there are.
 
 A run of a workflow counts as one call, when it ends. The calls that launch, await and drive the run do not count: they
 succeed although the run fails, and each takes only a part of its time.
+
+A run's duration begins at its launch or its last retry, and includes its time in a queue. A refused launch counts as a
+failed call, and a cancelled run does not. The number *launched* leaves out child runs and scheduled runs.
 """
 
 from __future__ import annotations

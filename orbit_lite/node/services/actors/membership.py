@@ -13,6 +13,10 @@ earlier releases, or go to addresses that a user has configured. This stops mist
 
 A stale name can lead a caller to the wrong node, and its pool would keep that connection. So a node that gets a call
 that is meant for another node asks the caller to reconnect, which looks the name up again.
+
+A node refuses a call with a wrong membership token before it runs, and the caller retries. Calls to a configured
+address, such as a client's URL, a seed or a partner, carry no token. Raft clusters that were founded with the same list
+and cluster id share a token.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 For nodes, and for clients that may make every call, a transaction's id is saved unchanged. For any other client, two
 derived ids are saved. All callers with the same rights share the first. The second belongs to this caller alone, and
 still finds the outcome if the caller's rights change.
+
+A client that may call every method of each type that the rules name shares its ids with nodes and `orbit-lite tx`. Once
+a shared id has committed, a restricted client that uses it gets an error.
 """
 
 from __future__ import annotations
