@@ -1,6 +1,10 @@
 """Runs one attempt at a Django task, and sends Django's signals around it. A receiver's exception is only logged.
 
 This code uses no actor, so it works alike on a thread, in the node's event loop, and in a worker process.
+
+`KeyboardInterrupt` fails a task with RuntimeError. But that exception or `SystemExit` ends the node if it comes from an
+`asyncio.Task` that the task has created. A thread that has timed out sends `task_finished` when it ends. If a worker
+crashes or times out, the node sends that signal.
 """
 
 from __future__ import annotations

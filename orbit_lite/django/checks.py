@@ -1,6 +1,8 @@
 """Finds the settings with which tasks cannot work, and raises the limits that the project has left at their defaults.
 
 `manage.py check` and a node's log name the same problems. A value that the user has written is never changed.
+
+`manage.py check` reads the node's variables and its default settings file, but not its `--config`.
 """
 
 from __future__ import annotations

@@ -7,6 +7,11 @@ only avoids duplicate work: nothing but speed depends on its duration, or on the
 
 The feeder polls, which works with every database, driver and pooler. It has a thread of its own, because Django's
 connections block.
+
+If the connection is silent for 15 to 30 s, the node logs that, and opens another. If SQLite's file is deleted or
+replaced, the node reads the new file, while the connections of tasks keep the old one unless `CONN_MAX_AGE` is 0. If a
+node of another cluster takes rows, this node warns after some tasks, provided that their ids differ and their clocks
+agree to a second.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The saved data of a task's run, and its conversion to Django's `TaskResult`. Times are Unix milliseconds."""
+"""The saved data of a task's run, and its conversion to Django's `TaskResult`. Times are Unix milliseconds.
+
+If a task's arguments and return value exceed 900,000 bytes only together, the task succeeds, but its result cannot be
+read. `worker_ids` has the node of each attempt, except attempts that a crash or a cancellation has cut off.
+"""
 
 from __future__ import annotations
 

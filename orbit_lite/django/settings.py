@@ -1,4 +1,7 @@
-"""Reads a project's task backends and database from its settings. This works without Django's task API."""
+"""Reads a project's task backends and database from its settings. This works without Django's task API.
+
+A pool without `max_size` gets the concurrency, plus one for the outbox, plus 16 for jobs and unlimited queues.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 Nodes create the new name's actor as soon as they have the new code, and may have started runs there. So the old actor
 cannot simply replace it. Its runs move over in batches, each run with all its rows. The new schedule keeps its times,
 since the nodes wait for them.
+
+If both names have a run for the same time, the old run's id gets a suffix. An open run keeps the next time from
+starting another, and an interval counts from the deploy.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@
 3. a node in this process that hosts the job;
 4. a node in memory, so that no test reaches a real cluster;
 5. a client that finds its cluster as `BlockingClient()` does.
+
+For a launch's first contact with an only endpoint, any group or client with that single endpoint counts, also in the
+parent of a fork. In a notebook, `launch_sync` is refused only if the job's node runs in the kernel.
 """
 
 from __future__ import annotations

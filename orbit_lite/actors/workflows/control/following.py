@@ -1,6 +1,10 @@
 """Lets a run of a job follow the one that runs now, for a launch with `rerun` that the running job may have missed.
 
 An id has one open run at most. So the launch waits as a scheduled call, which looks again until the job has ended.
+
+The next run follows the job's end within a tenth of its duration, or a second, and at most a minute.
+
+Until the following run exists, the launch's handle shows the running job and its result.
 """
 
 from __future__ import annotations

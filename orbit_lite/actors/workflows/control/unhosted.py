@@ -5,6 +5,9 @@ AddressableNotFound, so an open run goes on if its code comes back.
 
 The node that finds no host serves the call. It claims the actor before a commit, as an activation would. So if a host
 appears at that moment, the store refuses the commit of one of the two.
+
+A run that is terminated here is kept for 7 days. No type counts as removed while a node of another cluster uses the
+database.
 """
 
 from __future__ import annotations
