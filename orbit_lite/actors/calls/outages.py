@@ -6,6 +6,11 @@ scheduled call behind both. If that method then fails, its own error has met the
 raised. Replies carry the note to other nodes. So it reaches a step or a scheduled call from any depth.
 
 A request that a stopping node has refused or cut off counts the same. See `patience` for the requests of jobs.
+
+A node assumes an outage while its statements fail or take over half a second. A step's `timeout=` counts against its
+retries if it ends before a called node reports that it alone has lost the database. A method that raises because of the
+outage stores no result for its idempotency key. A node failure within 30 s of the outage does not count towards the ten
+interruptions that pause a run.
 """
 
 from __future__ import annotations

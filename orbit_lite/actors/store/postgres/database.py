@@ -1,4 +1,8 @@
-"""One node's access to its cluster's tables: a connection that writes, one that reads, and the database's clock."""
+"""One node's access to its cluster's tables: a connection that writes, one that reads, and the database's clock.
+
+The sequence `call_numbers` is not copied by logical replication, so the first node advances it. If its role may not,
+the node exits, and prints the statement for the owner.
+"""
 
 from __future__ import annotations
 

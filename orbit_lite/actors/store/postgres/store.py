@@ -17,6 +17,10 @@ ran.
 
 **Scheduled calls.** Each node leases calls that are due, and renews the leases while it makes the calls. It leaves the
 calls of other clusters alone; see `presence`.
+
+Results of transactions do not expire during an outage. A member takes actors only while it can write, and gives them up
+if it cannot save for about 7 s while another member with the same actor types can. The others take over a crashed
+node's started scheduled calls after 10 s.
 """
 
 from __future__ import annotations

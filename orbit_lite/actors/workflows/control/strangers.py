@@ -3,6 +3,8 @@
 Each activation ends the actor's last one, wherever that is. An outside step outlives that; see `activation.effects`. A
 step that changes actors does not, so an activation waits for it, as a call would wait for its turn. And a caller who
 only asks how far a run is gets the saved row, without an activation.
+
+`cancel()` or `terminate()` on a stranger reaches the step in about 2 s, and may return earlier.
 """
 
 from __future__ import annotations
