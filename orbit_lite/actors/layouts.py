@@ -6,6 +6,9 @@ both, nobody can tell a rename, so the new class is refused, unless it also has 
 The layouts of a type are saved in one record, the latest last. A class is compared with the latest layout, not with the
 one that wrote an actor, so a field may be added long after another was removed. Every listed layout stays allowed,
 which lets old and new nodes restart in any order during a deploy or a rollback.
+
+The state's fields and the collections' names count together. The fields of each collection's items count by themselves,
+and those of protobuf messages not at all.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The check reads each value as an activation would, and does no I/O. It replays open runs: the workflow's own code runs
 against its saved steps, but no step runs.
+
+The check warns if the new code fits a paused run, and if the stored result of a call without an idempotency key does
+not load. It cannot check a run that needs `on_activate` or an unnamed setup function, nor a transaction's result or a
+pending signal whose class is not in an actor's module.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Validates the lines of an import: each actor must be complete, stay within the limits, and fit the node's classes."""
+"""Validates the lines of an import: each actor must be complete, stay within the limits, and fit the node's classes.
+
+Without `--force`, an import also refuses a `due_ms` in seconds, and an apparent misspelling of a hosted type. It
+refuses a field, collection, method or workflow that the class lacks, and a value that violates a constraint. In a file
+with an export's header, these two are only warnings, unless a name differs from a known name just by case or by one
+letter.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The lines wait in a temporary SQLite file, which also detects duplicate actors and unique keys. So memory use does not
 depend on the number of lines. SQLite deletes that file, even if the process is killed.
+
+An import stops halfway if the node crashes, if a call takes a unique value of the file, or, without `--replace`, if a
+call creates one of its actors.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ of steps have room for notes. Any other JSON text, such as a call's result or an
 
 The first form takes eight times the room, so the second serves for long notes, if the value has a name to duplicate.
 Strict parsers refuse it, so a response carries such notes in a field of its own; see `split_notes`.
+
+A caller without the message's class gets a subclass of `dict`, which passes the unknown fields on to the next call. The
+check of a repeated idempotency key or run id ignores them. They take 1.4 times their bytes, but 11 times in a result,
+an event or a signal if they have up to 6 KB, or if no known field is set.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Each second, the backup tells every member how far it has got. So each member keeps the entries that the backup lacks,
 and reports the backup's metric. Only one member sends entries, and it need not be the leader. If that member fails,
 hangs or loses its majority, the next member takes over. A full backup is called a *base*; see archive.py.
+
+A base is taken every day, after a rotation of the CA, and once the changes exceed both the last base and 128 MiB.
 """
 
 from __future__ import annotations

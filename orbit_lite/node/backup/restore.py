@@ -5,6 +5,8 @@ rules of leases and certificates apply them, on every later member too. What doe
 
 A cluster with its own CA keeps its id: node certificates name the cluster's founding, so old nodes are refused. Any
 other cluster needs a new id to refuse them. So does a cluster with several founders, who cannot draw a random founding.
+
+Files that root restores belong to the owner of the data directory, or of its parent if the directory is new.
 """
 
 from __future__ import annotations

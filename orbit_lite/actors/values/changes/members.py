@@ -2,6 +2,9 @@
 
 A member of a union is written with a tag, as `{"Order": …}`. If the type has joined a union since, the saved value
 lacks that tag. If the type has left a union, the saved value still has it.
+
+Without a stamp, a value is refused if the union's new member has the same fields. A Decimal, date or enum in a union
+with `str` becomes text, which is logged.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ base64.
 
 They apply only where today's class cannot read the value: a field is missing, or does not fit its type. So a value that
 has all its fields reads the same, whichever old field names it still keeps.
+
+A validator may run several times, and its exception refuses the value. Other unknown fields stay, even with
+`extra="forbid"`.
 """
 
 from __future__ import annotations

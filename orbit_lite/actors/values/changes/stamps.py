@@ -11,6 +11,9 @@ A stamp lies outside the JSON wherever there is room: in a run's row, an event's
 idempotency key, or an argument's note. So other languages and release 0.2.0 see the same JSON as without a stamp. A
 state, an item, the result of a transaction, and an event whose stamp is too long for its cursor have the stamp inside
 their JSON; see `actors.values.record`.
+
+A transaction's result that is no object or list of objects has no stamp. Nor have the innermost of over 100 types in a
+value, or of over four in an event that is no object or list of objects.
 """
 
 from __future__ import annotations

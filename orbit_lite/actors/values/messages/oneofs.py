@@ -5,6 +5,9 @@ That has two causes:
 - A node that did not know one member has set another member. A node writes unknown fields behind the fields that it
   knows, so the first member is the member that was set last. Only states and items keep unknown fields.
 - The fields have since moved into the oneof. Release 0.9.0 saved all fields, even those that were never set.
+
+Outside whole states, a one-word member with `0`, `false` or `""` that a node has set without knowing the earlier member
+can give way to it, with a warning.
 """
 
 from __future__ import annotations

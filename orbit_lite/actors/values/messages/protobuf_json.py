@@ -3,6 +3,8 @@
 - A saved message may have fields that its class lacks, at any depth. A state keeps these fields.
 - Protobuf's JSON cannot show an Any whose class is not imported, and not every node reads a FieldMask with a path such
   as `*`. These are written *literally*, as an object with their own fields.
+
+A query's scan sees an unset member of a oneof as `None`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Shows a saved message to an upgrade function as a dataclass would be shown, whichever form the message has."""
+"""Shows a saved message to an upgrade function as a dataclass would be shown, whichever form the message has.
+
+For messages that were saved before their class had upgrades, a change of a field's meaning works only in the declaring
+state or collection.
+"""
 
 from __future__ import annotations
 
