@@ -1,4 +1,8 @@
-"""Lets tests in virtual time use real threads: detects busy threads, and routes their blocking calls to the nodes."""
+"""Lets tests in virtual time use real threads: detects busy threads, and routes their blocking calls to the nodes.
+
+The clock skips despite the test's own daemon threads, threads from before the test, and threads that wait for an
+actor's reply.
+"""
 
 from __future__ import annotations
 

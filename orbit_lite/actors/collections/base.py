@@ -2,6 +2,8 @@
 
 Changes need no `await`, since they go to the write buffer. Reads need `await`, since the rows may be on disk. An
 operation of a plain dict or list that these classes lack raises at once, and the error says what to write instead.
+
+After `del self.state`, a write in the same method fails, unless the method assigns a new state.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ A walk that is not in order has seen all matches when it wins, so the node remem
 Every read also asks for the actors that lack an index, and for the actors with a state that two-phase commit has
 prepared. If they are few, their records are examined, too. So the answer is complete as of the read, or the query
 fails.
+
+A query waits for a two-phase commit that has locked a possible match. With PostgreSQL, such a lock can outlast its
+abort, until the actor's next call.
 """
 
 from __future__ import annotations

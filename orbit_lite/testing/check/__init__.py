@@ -28,4 +28,10 @@ Each module imports only modules that stand below it here. Only the first three 
     calls       the record of a call
     names       finds and replaces the texts and ids in messages
     schema      questions about methods, messages and fields
+
+Each call has its number in the metadata `check-services-call`. Fields match known values by their message type or by
+the last word of their names, as `id` and `poll_id` do. A varied field is unset, or gets empty or long text, quotes, a
+null character, the limits of integers, NaN, an unknown enum number or a wrong `FieldMask`. If a method refuses a
+repeat, the check tries an unused text or id, or first repeats an earlier call. A method that has hung three times gets
+no more calls. A stream of replies is left after 50 replies or the timeout, and one reply counts as OK.
 """

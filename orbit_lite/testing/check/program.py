@@ -1,4 +1,9 @@
-"""Write a script as Python statements, which a user can paste into a test that has a `channel`."""
+"""Write a script as Python statements, which a user can paste into a test that has a `channel`.
+
+The program has the failed call, and the earlier calls that share a text or an id with it. An integer is an id only if
+its field's name ends in the word `id`. The program omits refused calls, and cannot see other dependencies. If two
+tables issue the same integer ids, it may take an id from the wrong reply.
+"""
 
 import math
 import re

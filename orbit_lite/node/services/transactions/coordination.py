@@ -1,4 +1,7 @@
-"""`orbit.lite.Transactions`: a node coordinates the transactions of clients, and of actors on other nodes."""
+"""`orbit.lite.Transactions`: a node coordinates the transactions of clients, and of actors on other nodes.
+
+A client's idle transaction is rolled back a minute after the time limit of its last call.
+"""
 
 from __future__ import annotations
 
