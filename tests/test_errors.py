@@ -113,12 +113,15 @@ def test_every_kind_has_its_codes_and_defaults(
     kind, parent, code, executed, retryable, prefix = meaning
     error = make(kind)
     assert kind.__bases__[0] is parent
-    assert (error.code, error.executed, error.retryable) == (code, executed, retryable)
+    assert (error.code, error.executed, error.retryable) == (code, executed, retryable), (
+        "programs rely on these values: restore them, or change the row in MEANINGS and add an upgrade step to "
+        "CHANGELOG.md"
+    )
     assert error.description == prefix + error.message
 
 
 def test_the_table_above_has_every_kind() -> None:
-    assert {kind for kind, *_ in MEANINGS} == set(KINDS)
+    assert {kind for kind, *_ in MEANINGS} == set(KINDS), "give the new class of error a row in MEANINGS"
 
 
 def test_stable_codes_are_unique() -> None:
@@ -147,7 +150,7 @@ def test_an_error_is_retryable_only_where_a_retry_may_help() -> None:
         CommitRefused,
         IndexNotReady,
         DeadlockError,
-    }
+    }, "list the class here if a later moment or another node may succeed; otherwise it must not be `retryable`"
 
 
 # ---------------------------------------------------------------- one error

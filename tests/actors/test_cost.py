@@ -139,7 +139,9 @@ def test_each_public_operation_has_a_job():
         for name in dir(cls)
         if name[0] != "_" and callable(getattr(cls, name))
     ]
-    assert [name for name in names if f".{name}" not in "".join(JOBS.values())] == ["start_over"]  # it is in `rounds`
+    unused = [name for name in names if f".{name}" not in "".join(JOBS.values())]
+    in_rounds = ["start_over"]
+    assert unused == in_rounds, "use each new operation in one of JOBS, so that its cost is checked"
 
 
 @pytest.mark.slow

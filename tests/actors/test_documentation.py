@@ -26,6 +26,10 @@ DOCUMENT = "".join((DOCS / folder / "actors.md").read_text(encoding="utf-8") for
 def test_the_defaults_in_the_text_are_those_of_the_code(name: str, shown: str) -> None:
     number, _, unit = shown.replace(",", "").partition(" ")
     factor = {"": 1, "s": 1, "minutes": 60}[unit]
-    assert getattr(ActorConfig(), name) == int(number) * factor
+    assert getattr(ActorConfig(), name) == int(number) * factor, (
+        f"give the new default of {name} here, in docs/app/actors.md and in docs/reference/actors.md"
+    )
     text = DOCUMENT.replace("\n", " ").replace("`ActorConfig.", "`")
-    assert re.search(rf"`{name}`[^`]*?{shown}|{shown}[^`]*?`{name}`", text), f"{name} is not given as {shown}"
+    assert re.search(rf"`{name}`[^`]*?{shown}|{shown}[^`]*?`{name}`", text), (
+        f"give {name} as {shown} in docs/app/actors.md or docs/reference/actors.md"
+    )

@@ -50,7 +50,7 @@ def test_no_other_module_uses_a_private_name_of_asyncio(nodes_of):
         if (file := path.relative_to(PACKAGE).as_posix()) != "_base/runtime/internals.py"
         for line, name in private_uses(nodes_of(path))
     ]
-    assert found == []
+    assert found == [], "move these uses into a function of orbit_lite/_base/runtime/internals.py"
 
 
 @pytest.mark.parametrize(

@@ -16,4 +16,4 @@ def test_no_statement_is_a_conditional_expression(nodes_of) -> None:
         for node in nodes_of(path)
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.IfExp)
     ]
-    assert found == []
+    assert found == [], "write these as `if` statements"

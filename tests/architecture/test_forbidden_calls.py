@@ -56,7 +56,7 @@ def test_no_module_can_run_or_unpickle_data(nodes_of, folder: str) -> None:
     for path in sorted((ROOT / folder).rglob("*.py")):
         name = path.relative_to(ROOT).as_posix()
         found += [f"{name}:{line} {what}" for line, what in forbidden(nodes_of(path)) if (name, what) not in ALLOWED]
-    assert found == []
+    assert found == [], "do without these; if no data from outside can reach one, add it to ALLOWED with the reason"
 
 
 def test_only_the_workers_use_the_module_that_unpickles() -> None:

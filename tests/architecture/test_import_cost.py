@@ -123,7 +123,9 @@ asyncio.run(main())
     ],
 )
 def test_the_messages_that_a_client_declares_itself_agree_with_the_schema(copy, message):
-    assert repr(codec.decode(copy, bytes(message))).lstrip("_") == repr(message)
+    assert repr(codec.decode(copy, bytes(message))).lstrip("_") == repr(message), (
+        f"give {copy.__name__} in {copy.__module__} the fields and numbers that its message has in schema/"
+    )
 
 
 def test_the_package_of_djangos_migrations_can_be_imported_without_django():

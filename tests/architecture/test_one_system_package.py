@@ -49,7 +49,9 @@ def test_no_other_package_knows_the_system(nodes_of):
         if not (file := path.relative_to(PACKAGE).as_posix()).startswith("_base/system/")
         for text in differences(nodes_of(path))
     }
-    assert uses == ALLOWED
+    assert uses == ALLOWED, (
+        "use a function of orbit_lite/_base/system, or add one there; remove from ALLOWED what is gone"
+    )
 
 
 @pytest.mark.parametrize(

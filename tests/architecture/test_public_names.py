@@ -56,12 +56,17 @@ def test_only_packages_and_the_modules_of_the_reference_list_their_names() -> No
         for path in root.rglob("*.py")
         if path.name != "__init__.py" and "\n__all__" in path.read_text(encoding="utf-8")
     }
-    assert listing - python_reference.TITLES.keys() == {f"orbit_lite.{name}" for name in PASSING_ON}
+    assert listing - python_reference.TITLES.keys() == {f"orbit_lite.{name}" for name in PASSING_ON}, (
+        "remove `__all__` from an inner module; add a public one to TITLES in scripts/python_reference.py, and one "
+        "that only passes names on to PASSING_ON"
+    )
 
 
 def test_every_converter_is_public() -> None:
     converters = importlib.import_module("orbit_lite.converters")
-    assert {name for name in converters.__all__ if name.endswith("Converter")} <= set(orbit_lite.__all__)
+    assert {name for name in converters.__all__ if name.endswith("Converter")} <= set(orbit_lite.__all__), (
+        "export the converter from orbit_lite/__init__.py, too, and run `python scripts/exports.py`"
+    )
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:
@@ -82,4 +87,6 @@ def test_a_server_call_shows_only_what_handlers_and_interceptors_use() -> None:
     metadata = "add_initial_metadata add_trailing_metadata send_initial_metadata send_trailing_metadata"
     ending = "cancel may_be_left"
     shown = {name for name in dir(ServerCall) if not name.startswith("_")}
-    assert shown == set(f"{facts} {messages} {metadata} {ending}".split())
+    assert shown == set(f"{facts} {messages} {metadata} {ending}".split()), (
+        "begin the new name with an underscore; if handlers need it, add it here and to the reference"
+    )

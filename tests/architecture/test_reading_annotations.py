@@ -16,4 +16,7 @@ def test_only_one_module_reads_the_annotations_of_users():
         "actors/model/entries.py",  # of the library's own classes
         "converters/derived.py",  # the same
         "codec/message.py",  # of messages, which need every annotation
-    }
+    }, (
+        "read users' annotations through orbit_lite/_base/annotations.py; list a file here only if it reads those of "
+        "the library's own classes"
+    )

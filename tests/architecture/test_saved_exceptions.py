@@ -45,4 +45,6 @@ def test_the_table_has_exactly_the_librarys_exceptions(classes):
 
 def test_each_exception_is_saved_under_its_pinned_name_and_reads_back_as_its_class(classes):
     pinned = {path: [f"orbit_lite.{saved}", path] for path, saved in SAVED_NAMES.items() if path in classes}
-    assert {path: classes[path] for path in pinned} == pinned
+    assert {path: classes[path] for path in pinned} == pinned, (
+        "stored runs have these names: follow the comment in orbit_lite/actors/saved_names.py, and keep each name"
+    )

@@ -39,7 +39,10 @@ def test_no_two_kinds_of_error_claim_the_same_code(kinds: list[type[OrbitError]]
     for kind in kinds:
         if "orb_code" in vars(kind):  # else it goes by the code of the kind that it refines
             owner = owners.setdefault(kind.orb_code, kind)
-            assert owner is kind, f"{kind.orb_code} is {owner.__qualname__} and {kind.__qualname__}"
+            assert owner is kind, (
+                f"{kind.orb_code} is {owner.__qualname__} and {kind.__qualname__}: give the new class a code that none "
+                "has had"
+            )
     assert len(owners) > 30
 
 
@@ -49,14 +52,20 @@ def test_every_code_has_the_form_that_alerts_match(kinds: list[type[OrbitError]]
 
 def test_every_code_is_explained_under_the_name_of_its_class(kinds: list[type[OrbitError]]) -> None:
     own = {kind.orb_code: kind.__name__ for kind in kinds if "orb_code" in vars(kind)}
-    assert {code: explanation.name for code, explanation in CODES.items()} == own
-    assert list(CODES) == sorted(CODES)
-    assert {code[: len("ORB-10")] for code in CODES} == FAMILIES.keys()
+    assert {code: explanation.name for code, explanation in CODES.items()} == own, (
+        "explain each code in orbit_lite/cli/codes.py under the name of its class, and run scripts/reference.py"
+    )
+    assert list(CODES) == sorted(CODES), "sort CODES in orbit_lite/cli/codes.py"
+    assert {code[: len("ORB-10")] for code in CODES} == FAMILIES.keys(), (
+        "give each family of codes its entry in FAMILIES of orbit_lite/cli/codes.py"
+    )
 
 
 def test_the_class_of_a_peers_error_does_not_depend_on_what_was_imported(kinds) -> None:
     for kind in kinds:
         if "orb_code" in vars(kind) and kind.__module__ != "orbit_lite.errors":
-            assert kind.orb_code.startswith(_DECLARED_IN[kind.__module__.removeprefix("orbit_lite.")])
+            assert kind.orb_code.startswith(_DECLARED_IN.get(kind.__module__.removeprefix("orbit_lite."), ())), (
+                f"list {kind.__module__} with the start of {kind.orb_code} in _DECLARED_IN of orbit_lite/errors.py"
+            )
     program = "from orbit_lite.errors import kind_of; print(kind_of('ORB-3001').__name__, kind_of('ORB-3099'))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "NotLeader None\n"

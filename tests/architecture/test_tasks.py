@@ -19,4 +19,4 @@ def test_no_other_module_asks_asyncio_for_a_task(nodes_of):
         if isinstance(node, ast.Attribute) and node.attr == "create_task"
         if re.fullmatch(r"asyncio|.*loop(\(\))?", ast.unparse(node.value))
     ]
-    assert found == []
+    assert found == [], "use `create_task` of orbit_lite/_base/background/tasks.py"

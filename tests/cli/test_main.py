@@ -45,7 +45,9 @@ def test_a_question_that_orchestrators_ask_all_the_time_loads_even_less(node: di
 
 def test_the_list_of_verbs_says_of_each_what_the_verb_says_of_itself(orbit: Callable[..., Any]) -> None:
     listed = dict(re.findall(r"^  (\w+) +(.+)$", orbit("--help").out.partition("gRPC services:")[2], re.MULTILINE)[:-1])
-    assert listed == {verb: cli.commands[verb].get_short_help_str(200) for verb in VERBS}
+    assert listed == {verb: cli.commands[verb].get_short_help_str(200) for verb in VERBS}, (
+        "give the verb in _GROUPS of orbit_lite/cli/main.py the first sentence of its docstring"
+    )
     assert list(listed)[:3] == ["generate", "run", "call"]
 
 

@@ -12,4 +12,6 @@ PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "messages.md").read_t
 
 def test_the_codes_are_those_of_the_errors() -> None:
     for error in (DecodeError, EncodeError, JsonError):
-        assert f"| `{error.__name__}` {error.orb_code} |" in PAGE
+        assert f"| `{error.__name__}` {error.orb_code} |" in PAGE, (
+            f"give {error.__name__} its code {error.orb_code} in the table of docs/reference/messages.md"
+        )

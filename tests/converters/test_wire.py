@@ -141,7 +141,9 @@ def test_no_converter_is_left_out() -> None:
         *converters.__all__,
         *(name for name, item in vars(raft_lite).items() if getattr(item, "__module__", "") == raft_lite.__name__),
     ]
-    assert tested == {name for name in public if name.endswith("Converter") and name[0] != "_"}
+    assert tested == {name for name in public if name.endswith("Converter") and name[0] != "_"}, (
+        "give each converter a case in CASES, or name it in WITHOUT_MESSAGE if it has no message"
+    )
 
 
 @each_case

@@ -25,7 +25,7 @@ FIXED = {
 def test_a_setting_has_its_default_and_its_maximum(setting, default, most):
     name, field = setting.split(".")
     config = CLASSES[name]
-    assert getattr(config(), field) == int(default)
+    assert getattr(config(), field) == int(default), f"give the default of {setting} in docs/reference/limits.md"
     assert getattr(config(**{field: int(most)}), field) == int(most)
     with pytest.raises(ConfigurationError, match=field):
         config(**{field: int(most) + 1})
@@ -33,4 +33,6 @@ def test_a_setting_has_its_default_and_its_maximum(setting, default, most):
 
 def test_the_limits_without_a_setting_are_the_constants():
     listed = {what: (int(default), int(most)) for what, default, most, setting in ROWS if setting == "none"}
-    assert listed == {what: (limit, limit) for what, limit in FIXED.items()}
+    assert listed == {what: (limit, limit) for what, limit in FIXED.items()}, (
+        "make the rows without a setting in docs/reference/limits.md agree with FIXED"
+    )

@@ -84,14 +84,13 @@ def test_a_page_imports_its_own_file_although_another_test_has_used_the_name(rea
 
 @pytest.mark.parametrize("name", DESCRIPTOR_SETS)
 def test_a_descriptor_set_has_the_schema_of_its_page(name, tmp_path):
-    """If this fails, replace the file by the one in `tmp_path`."""
     protoc = pytest.importorskip("grpc_tools.protoc")
     blocks = _BLOCK.findall((ROOT / "docs/grpc" / name).read_text(encoding="utf-8"))
     [(file, schema)] = [(file, code) for language, file, code in blocks if language == "proto"]
     (tmp_path / file).write_text(schema, encoding="utf-8")
     compiled = tmp_path / DESCRIPTOR_SETS[name].name
     assert protoc.main(["protoc", f"-I{tmp_path}", f"-o{compiled}", file]) == 0
-    assert compiled.read_bytes() == DESCRIPTOR_SETS[name].read_bytes()
+    assert compiled.read_bytes() == DESCRIPTOR_SETS[name].read_bytes(), f"copy {compiled} to {DESCRIPTOR_SETS[name]}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -135,7 +134,9 @@ def test_files_and_folders_that_the_pages_name_exist():
 )
 def test_a_page_shows_a_file_as_it_is(page: str, file: str) -> None:
     blocks = _BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))
-    assert [code for _, name, code in blocks if name == Path(file).name] == [(ROOT / file).read_text(encoding="utf-8")]
+    assert [code for _, name, code in blocks if name == Path(file).name] == [
+        (ROOT / file).read_text(encoding="utf-8")
+    ], f"copy {file} into its block on {page}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -15,9 +15,10 @@ pytestmark = needs.current_click
 
 @pytest.mark.parametrize("name", reference.PAGES)
 def test_a_page_is_up_to_date(name: str) -> None:
-    """If this fails, run scripts/reference.py."""
     page = reference.FOLDER / name
-    assert page.read_text(encoding="utf-8") == reference.written(page)
+    assert page.read_text(encoding="utf-8") == reference.written(page), (
+        "run `python scripts/reference.py`, and commit what it writes"
+    )
 
 
 def test_the_commands_page_has_no_hidden_option_and_no_bound_that_nobody_reaches():

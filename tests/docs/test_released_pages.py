@@ -47,4 +47,6 @@ def test_a_page_of_the_last_release_can_be_followed(path, reader, request, tmp_p
 def test_the_changelog_has_each_step_that_a_page_needs():
     unreleased = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")[1]
     steps = " ".join(unreleased.partition("### Before you upgrade")[2].partition("\n### ")[0].split())
-    assert [words for changes in STEPS.values() for words, _, _ in changes if words not in steps] == []
+    assert [words for changes in STEPS.values() for words, _, _ in changes if words not in steps] == [], (
+        "quote in STEPS only words of 'Before you upgrade' in CHANGELOG.md; after a release, empty STEPS"
+    )

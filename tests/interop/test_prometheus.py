@@ -52,7 +52,7 @@ async def node(tmp_path: Path) -> AsyncIterator[OrbitNode]:
 async def test_every_metric_of_a_node_has_a_help_text(node: OrbitNode) -> None:
     names = {sample.name for sample in node.samples()}
     assert {"orbit_raft_has_leader", "orbit_actor_call_duration_seconds", "orbit_transport_connections"} <= names
-    assert names <= HELP.keys()
+    assert names <= HELP.keys(), "say in HELP of orbit_lite/telemetry/families.py what the new metric measures"
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")

@@ -262,4 +262,6 @@ async def test_the_class_of_a_config_is_refused_and_a_stand_in_for_text_works(at
 @pytest.mark.parametrize("cls", [Channel, ConnectionPool, BalancedChannel, Server, RaftConsensus])
 def test_a_docstring_describes_each_argument(cls):
     names = {name for name in inspect.signature(inspect.unwrap(cls.__init__)).parameters if name[0] != "_"}
-    assert names - {"self"} == set(re.findall(r"^    \**(\w+): ", inspect.getdoc(cls), re.MULTILINE))
+    assert names - {"self"} == set(re.findall(r"^    \**(\w+): ", inspect.getdoc(cls), re.MULTILINE)), (
+        f"give each argument, and no other name, a line under `Args:` in the docstring of {cls.__name__}"
+    )

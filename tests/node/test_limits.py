@@ -210,14 +210,16 @@ async def check_refused(what: str, work: Awaitable[Any], way: ActorAccess, limit
 
 
 async def test_each_row_has_a_test() -> None:
-    assert TABLE.keys() == {*PROBES, "arguments that are sent", "result that is kept", "id of a call", *OF_ROWS}
+    assert TABLE.keys() == {*PROBES, "arguments that are sent", "result that is kept", "id of a call", *OF_ROWS}, (
+        "give each row of docs/reference/limits.md a probe in PROBES, and each probe a row"
+    )
 
 
 @pytest.mark.parametrize("what", PROBES)
 async def test_a_limit_is_as_the_table_says(ways: list[Any], what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     limit = TABLE[what][0]
     if what in LOWERED:
-        assert getattr(limits, LOWERED[what]) == limit
+        assert getattr(limits, LOWERED[what]) == limit, f"give the new limit on {what} in docs/reference/limits.md"
         monkeypatch.setattr(limits, LOWERED[what], limit := 2_500_000 if limit > MB else 5)
     for way in ways:
         await PROBES[what](way, limit)

@@ -111,7 +111,7 @@ def credentials_of_nobody(authority: Any) -> ClusterCredentials:
 async def test_a_node_tells_how_long_its_certificate_is_valid(node: OrbitNode) -> None:
     found: dict[str, Any] = {sample.name: sample.value for sample in node.samples()}
     assert 86_000 < found["orbit_tls_cert_expiry_seconds"] <= 86_400
-    assert found.keys() <= HELP.keys()
+    assert found.keys() <= HELP.keys(), "say in HELP of orbit_lite/telemetry/families.py what the new metric measures"
 
 
 async def test_a_member_of_another_cluster_is_a_stranger(node: OrbitNode, authority: Any) -> None:

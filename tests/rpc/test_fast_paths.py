@@ -193,7 +193,7 @@ def test_every_module_with_a_fast_path_is_listed() -> None:
         for path in (ROOT / "orbit_lite").rglob("*.py")
         if "orbit_lite._base.fast import" in path.read_text(encoding="utf-8")
     }
-    assert using <= listed
+    assert using <= listed, "name the module, with its plain path, in the docstring of orbit_lite/_base/fast.py"
 
 
 if __name__ == "__main__":

@@ -506,7 +506,9 @@ def all_pages():
 
 
 def test_the_pages_have_one_place_for_each_table() -> None:
-    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", all_pages())) == sorted(summary.TABLES)
+    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", all_pages())) == sorted(summary.TABLES), (
+        "give each name of `summary.TABLES` one `<!-- scripts/bench writes NAME -->` on the benchmarks' pages"
+    )
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -548,7 +550,9 @@ def test_the_figures_of_the_readme_are_those_of_the_page() -> None:
     _, _, *rows = (line for line in readme.splitlines() if line.startswith("|"))
     assert rows
     for row in rows:
-        assert any({cell.strip() for cell in row.split("|")} <= cells for cells in lines), row
+        assert any({cell.strip() for cell in row.split("|")} <= cells for cells in lines), (
+            f"copy this row of README from {PAGE.name}, rounded to two digits: {row}"
+        )
 
 
 def test_noisy_figures_are_named() -> None:

@@ -27,7 +27,10 @@ async def test_the_table_has_every_method_of_a_node_and_no_other(tmp_path: Path)
 
 def test_strangers_learn_only_whether_a_node_is_well_and_join_by_a_secret() -> None:
     services = {path.split("/")[1] for path, roles in METHODS.items() if roles is ANYONE}
-    assert services == {"grpc.health.v1.Health", "orbit.shared.HealthService", "orbit.lite.Enrolment"}
+    assert services == {"grpc.health.v1.Health", "orbit.shared.HealthService", "orbit.lite.Enrolment"}, (
+        "strangers may only ask for health and enrol: give the method roles in METHODS of "
+        "orbit_lite/security/permissions.py"
+    )
     enrolment = {path for path, roles in METHODS.items() if roles is ANYONE and "Enrolment" in path}
     assert enrolment == {"/orbit.lite.Enrolment/Introduce", "/orbit.lite.Enrolment/Enrol"}
 

@@ -17,4 +17,6 @@ async def test_the_table_names_the_services_of_a_node(tmp_path: Path) -> None:
     finally:
         await node.stop()
     table = PAGE.partition("| service | for |")[2].partition("\n\n")[0]
-    assert set(re.findall(r"`([\w.]+\.\w+)`", table)) == served
+    assert set(re.findall(r"`([\w.]+\.\w+)`", table)) == served, (
+        "give each service of a node a row in the table of docs/reference/services.md, and remove any other"
+    )

@@ -37,10 +37,11 @@ def promtool(*arguments: str) -> None:
 
 
 def test_the_dashboard_is_up_to_date_and_shows_metrics_that_exist() -> None:
-    """If this fails, run scripts/dashboard.py."""
     written = json.loads(dashboard.FILE.read_text(encoding="utf-8"))
-    assert written == dashboard.dashboard()
-    assert metrics("\n".join(queries(written["panels"]))) <= HELP.keys()
+    assert written == dashboard.dashboard(), "run `python scripts/dashboard.py`, and commit what it writes"
+    assert metrics("\n".join(queries(written["panels"]))) <= HELP.keys(), (
+        "use only metrics of orbit_lite/telemetry/families.py in scripts/dashboard.py"
+    )
 
 
 def test_grafanas_own_types_know_everything_in_the_dashboard() -> None:
@@ -103,10 +104,16 @@ def test_the_manuals_queries_find_hung_handlers(tmp_path):
 def test_each_alert_watches_metrics_that_exist_and_has_its_section() -> None:
     text = ALERTS.read_text(encoding="utf-8")
     names = re.findall(r"alert: (\w+)", text)
-    assert re.findall(r"runbook: docs/cluster/alerts.md#(\w+)", text) == [name.lower() for name in names]
+    assert re.findall(r"runbook: docs/cluster/alerts.md#(\w+)", text) == [name.lower() for name in names], (
+        f"give each alert in {ALERTS.name} the line `runbook: docs/cluster/alerts.md#NAME`, in lower case"
+    )
     page = (ROOT / "docs" / "cluster" / "alerts.md").read_text(encoding="utf-8")
-    assert re.findall("^### (.*)", page, re.MULTILINE) == names
-    assert set(re.findall("code: (.*)", text)) <= CODES.keys()
+    assert re.findall("^### (.*)", page, re.MULTILINE) == names, (
+        f"give each alert a section in docs/cluster/alerts.md, in the order of {ALERTS.name}"
+    )
+    assert set(re.findall("code: (.*)", text)) <= CODES.keys(), (
+        f"use only codes of orbit_lite/cli/codes.py in {ALERTS.name}"
+    )
     watched = metrics(text)
     assert "orbit_raft_has_leader" in watched
-    assert watched <= HELP.keys()
+    assert watched <= HELP.keys(), f"use only metrics of orbit_lite/telemetry/families.py in {ALERTS.name}"

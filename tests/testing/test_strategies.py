@@ -98,14 +98,18 @@ DRAWN = {
 @pytest.mark.parametrize("name", DRAWN)
 def test_a_strategy_varies_every_field(name):
     """Otherwise no round trip would notice that a converter or a stored form drops a new field."""
-    assert constant_fields(getattr(orbit, name)(), DRAWN[name]) == []
+    assert constant_fields(getattr(orbit, name)(), DRAWN[name]) == [], (
+        f"draw these fields in `{name}` of orbit_lite/testing/strategies.py"
+    )
 
 
 def test_every_dataclass_within_a_drawn_value_has_a_strategy():
     drawn = set().union(*DRAWN.values())
     assert NodeInfo in drawn
     for cls, name in fields_of(drawn):
-        assert classes_in(get_type_hints(cls)[name]) <= drawn, f"{cls.__name__}.{name}"
+        assert classes_in(get_type_hints(cls)[name]) <= drawn, (
+            f"add a public strategy for the class of {cls.__name__}.{name} to orbit_lite/testing/strategies.py"
+        )
 
 
 def test_a_new_field_that_stays_at_its_default_is_found():

@@ -31,7 +31,9 @@ JOBS = [
 
 def test_each_public_operation_has_a_job():
     for name, cls in ("d", DurableDict), ("q", DurableList):
-        assert [one for one in dir(cls) if one[0] != "_" and f"{name}.{one}" not in "".join(JOBS)] == []
+        assert [one for one in dir(cls) if one[0] != "_" and f"{name}.{one}" not in "".join(JOBS)] == [], (
+            f"use each new operation of {cls.__name__} in one of JOBS, so that its cost is checked"
+        )
 
 
 @pytest.mark.parametrize("job", JOBS)

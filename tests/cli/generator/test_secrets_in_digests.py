@@ -45,4 +45,7 @@ def digests_of(request):
 def test_the_digests_of_a_message_with_secrets_are_those_that_were_saved_before(make, nullable):
     module = make(SCHEMA, nullable=nullable).module()
     request = module.Mount(login=module.Login(user="ada", password="sesame"), secrets={"key": "value"})
-    assert digests_of(request) == SAVED
+    assert digests_of(request) == SAVED, (
+        "stored runs and results have these digests, so keep SAVED and mend the code: see 'Change a stored format' in "
+        "docs/contributing/releasing.md"
+    )

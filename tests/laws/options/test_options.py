@@ -46,9 +46,15 @@ def trusting():
 def test_each_option_has_its_law_here_and_its_row_in_the_reference():
     page = (ROOT / "docs/reference/channels.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `(\w+)` \|", page.partition("## Options")[2].partition("\n## ")[0], re.MULTILINE)
-    assert sorted(rows) == sorted({*options.ChannelOptions.__annotations__, *options.BlockingOptions.__annotations__})
+    names = {*options.ChannelOptions.__annotations__, *options.BlockingOptions.__annotations__}
+    assert sorted(rows) == sorted(names), (
+        "give each option of orbit_lite/rpc/client/options.py one row under 'Options' in docs/reference/channels.md; "
+        f"add {sorted(names - set(rows))}, and remove {sorted(set(rows) - names)}"
+    )
     for name in [*options.ClientOptions.__annotations__, "config", "retry", "breaker", "pool"]:
-        assert any(law.startswith(f"test_{name}_") for law in globals()), name
+        assert any(law.startswith(f"test_{name}_") for law in globals()), (
+            f"add `test_{name}_…` to this file, and let it try the option on every client"
+        )
 
 
 @every_client

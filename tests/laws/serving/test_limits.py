@@ -124,7 +124,10 @@ def has_let_go(call):
 
 
 def test_each_setting_has_a_row_in_the_reference_and_a_test():
-    assert {field.name for field in dataclasses.fields(ServerConfig)} == set(stated_limits()) == TESTED
+    assert {field.name for field in dataclasses.fields(ServerConfig)} == set(stated_limits()) == TESTED, (
+        "give each field of ServerConfig a row in docs/reference/plain-http.md, and a test with `@limit(FIELD)` here; "
+        "name it in TESTED if it is no limit"
+    )
 
 
 # ---------------------------------------------------------------- sizes

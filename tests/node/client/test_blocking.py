@@ -132,13 +132,15 @@ def balances(tills):
 
 def test_it_has_all_that_the_asynchronous_client_has_and_nothing_to_await(orbit, url):
     wanted = {name for name in dir(OrbitClient(url)) if not name.startswith("_")} - {"coordinator", "run_transaction"}
-    assert wanted <= set(dir(orbit))
+    assert wanted <= set(dir(orbit)), "give BlockingClient each new public name of OrbitClient"
     for name in wanted:
         member = getattr(orbit, name)
         assert callable(member) == callable(getattr(OrbitClient, name, None))
         assert not inspect.iscoroutinefunction(member)
     declared = inspect.getsource(BlockingClient)
-    assert [name for name in wanted if not re.search(rf"def {name}\(|\b{name} = ", declared)] == [], "for type checkers"
+    assert [name for name in wanted if not re.search(rf"def {name}\(|\b{name} = ", declared)] == [], (
+        "declare these names in the class BlockingClient, so that type checkers see them"
+    )
     # The adapter cannot know what a method does with a function, so a new one needs a decision.
     methods = {name: inspect.signature(getattr(OrbitClient, name)) for name in wanted - {"namespace"}}
     assert {name for name, signature in methods.items() if "Callable" in str(signature)} == {
@@ -146,8 +148,10 @@ def test_it_has_all_that_the_asynchronous_client_has_and_nothing_to_await(orbit,
         "launch",
         "get_run",
         "runs",
-    }
-    assert inspect.signature(BlockingClient) == inspect.signature(OrbitClient)
+    }, "decide in BlockingClient on which thread the method's function runs, and then list the method here"
+    assert inspect.signature(BlockingClient) == inspect.signature(OrbitClient), (
+        "give BlockingClient the arguments of OrbitClient"
+    )
 
 
 def test_proxies_and_references_return_results_and_raise_errors(orbit):

@@ -144,7 +144,9 @@ OTHERS = {
 @pytest.mark.slow
 async def test_no_route_serves_a_client_that_no_rule_names(tmp_path):
     known = {*CALLS, *READS, *(f"/{service}/{name}" for service, names in OTHERS.items() for name in names.split())}
-    assert known == {path for path, roles in METHODS.items() if not roles or Role.CLIENT in roles}
+    assert known == {path for path, roles in METHODS.items() if not roles or Role.CLIENT in roles}, (
+        "list each method that METHODS opens to clients in CALLS, READS or OTHERS of this file"
+    )
     async with founder(tmp_path, http_port=0) as node, channel(node, "guest") as raw, clients(node, "guest") as [guest]:
         for path in {*node.server.methods} - known:
             await denial(send(raw, path))

@@ -22,7 +22,9 @@ def fields(config: Config, prefix: str = "") -> Iterator[str]:
 def test_every_field_of_every_configuration_class_is_a_setting() -> None:
     set_by_the_server = {"max_concurrent_streams", "preface_timeout", "request_budget"}
     attributes = {setting.attribute for setting in SETTINGS}
-    assert set(fields(NodeConfig())) - attributes == {f"server.http2.{name}" for name in set_by_the_server}
+    assert set(fields(NodeConfig())) - attributes == {f"server.http2.{name}" for name in set_by_the_server}, (
+        "take the field out of `without=` of its section; if the server sets it, name it in `set_by_the_server`"
+    )
 
 
 def test_keys_attributes_and_variables_are_unique() -> None:

@@ -571,7 +571,9 @@ async def test_status_actors_and_metrics_cover_all_shards(monkeypatch: pytest.Mo
         assert await total(node, "orbit_actor_call_duration_seconds_count") == 2
         samples = list(node.samples())
         assert len({sample.series for sample in samples}) == len(samples)
-        assert {sample.name for sample in samples} <= HELP.keys()
+        assert {sample.name for sample in samples} <= HELP.keys(), (
+            "say in HELP of orbit_lite/telemetry/families.py what the new metric measures"
+        )
 
 
 async def test_a_shard_port_that_is_taken_names_its_option() -> None:

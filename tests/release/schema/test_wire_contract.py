@@ -25,7 +25,9 @@ def files() -> list[pb.FileDescriptorProto]:
 
 def test_the_schema_is_orbits_wire_to_the_letter(files: list[pb.FileDescriptorProto]) -> None:
     ours = {block for file in files if file.package in PACKAGES for block in blocks_of_file(file)}
-    assert ours == set(blocks_of_text(CONTRACT.read_text("utf-8")))
+    assert ours == set(blocks_of_text(CONTRACT.read_text("utf-8"))), (
+        "undo the change, and put the field into schema/orbit/lite/; change wire.txt only if Orbit-RS has changed"
+    )
 
 
 def test_the_shipped_descriptors_are_complete_and_without_comments(files: list[pb.FileDescriptorProto]) -> None:

@@ -15,9 +15,13 @@ MUTANTS = tomllib.loads((Path(__file__).parent / "mutants" / "mutants.toml").rea
 def test_each_rule_is_found_once(name: str) -> None:
     mutant = MUTANTS[name]
     text = (ROOT / mutant["file"]).read_text(encoding="utf-8")
-    assert text.count(mutant["old"]) == 1
+    assert text.count(mutant["old"]) == 1, (
+        f"the code has changed: let `old` of [{name}] in mutants.toml match one place in {mutant['file']}"
+    )
     changed = text.replace(mutant["old"], mutant["new"])
     compile(changed, mutant["file"], "exec")
     if "test" in mutant:
         file, test = mutant["test"].split("::")
-        assert f"def {test}(" in (ROOT / file).read_text(encoding="utf-8")
+        assert f"def {test}(" in (ROOT / file).read_text(encoding="utf-8"), (
+            f"give [{name}] in mutants.toml the present name of its test"
+        )
