@@ -17,6 +17,8 @@ from orbit_lite.node.services.actors import probes
 from orbit_lite.testing.ports import reserve
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.repeated(by="oldest")
+
 NEVER = (
     ".node.node .node.settings .node.cluster .node.admin .storage .security.credentials .actors.system"
     " sqlite3 h2 h11 click rich uvicorn multiprocessing"
