@@ -10,17 +10,14 @@ import dataclasses
 from typing import Any, ClassVar
 
 from orbit_lite._base.annotations import annotations_of
-from orbit_lite.codec.message import Message
 from orbit_lite.codec.nullable import NullableMessage
 from orbit_lite.codec.plan import UNSET, DescribedField
 
 #: What `dataclass` adds to a class, apart from the defaults of its fields.
 _OF_DATACLASSES = ("__dataclass_fields__", "__dataclass_params__", "__match_args__")
 
-#: The bases of a class that inherits no field.
-_BASES_WITHOUT_FIELDS = ((Message,), (NullableMessage,))
-
 _OPTIONS = frozenset(DescribedField.__dataclass_fields__)
+_NO_OPTIONS: dict[str, Any] = {}
 
 #: An extra entry for `__dataclass_fields__`, by which `dataclasses.replace` keeps a message's unknown fields: `replace`
 #: passes every entry to the constructor. `fields` and `asdict` hide it, since `dataclass` has not made it.
@@ -38,7 +35,7 @@ class DeclaredField:
         self.number = number
         self._kind = kind
         self._empty = empty
-        self._options = options
+        self._options = options or _NO_OPTIONS  # the garbage collector would visit each empty dict
         self._described: DescribedField | None = None
         if options and not _OPTIONS.issuperset(options):
             self.described()  # raises, so that a module from a later release fails at its import
@@ -63,44 +60,41 @@ class DeclaredField:
 
 
 class _StandIn:
-    """Stands for one of `_OF_DATACLASSES` in a class. Its first read puts the real attributes in place of all three.
+    """Stands for one of `_OF_DATACLASSES` in all classes. A read puts the real attributes in place of all three."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, message: object, owner: type) -> object:
+        for cls in owner.__mro__:
+            if vars(cls).get(self._name) is self:  # another thread may have replaced it by now
+                _finish(cls)
+        return getattr(owner, self._name)
+
+
+_STAND_INS = {name: _StandIn(name) for name in _OF_DATACLASSES}
+
+
+def make_dataclass_later(cls: Any) -> None:
+    """Let a message class with DeclaredFields become a dataclass when somebody first looks for that."""
+    cls._orbit_declared = {name: value for name, value in vars(cls).items() if type(value) is DeclaredField}
+    for name, stand_in in _STAND_INS.items():
+        setattr(cls, name, stand_in)
+
+
+def _finish(cls: Any) -> None:
+    """Replace the stand-ins of a class.
 
     `dataclass` works on a twin of the class. So no thread sees a half-made class, and no lock is needed.
     """
-
-    __slots__ = ("_cls", "_name")
-
-    def __init__(self, cls: Any, name: str) -> None:
-        self._cls = cls
-        self._name = name
-
-    def __get__(self, message: object, owner: type | None = None) -> object:
-        cls = self._cls
-        members = {name: field.for_dataclass() for name, field in cls._orbit_declared.items()}
-        # `dataclass` looks the module up, and that of the class may have left `sys.modules` by now.
-        members |= {"__annotations__": annotations_of(cls), "__doc__": cls.__doc__, "__module__": "builtins"}
-        twin = type(cls.__name__, (), members)
-        _apply_dataclass(twin, nullable=NullableMessage in cls.__mro__)
-        for name in _OF_DATACLASSES:
-            if type(vars(cls).get(name)) is _StandIn:
-                setattr(cls, name, getattr(twin, name))
-        return getattr(cls, self._name)
-
-
-def make_dataclass(cls: Any) -> None:
-    """Make a message class a dataclass. That happens at once only if the class may inherit fields."""
-    declared = {name: value for name, value in vars(cls).items() if type(value) is DeclaredField}
-    if cls.__bases__ in _BASES_WITHOUT_FIELDS:
-        cls._orbit_declared = declared
-        for name in _OF_DATACLASSES:
-            setattr(cls, name, _StandIn(cls, name))
-        return
-    for name, field in declared.items():
-        setattr(cls, name, field.for_dataclass())
-    _apply_dataclass(cls, nullable=NullableMessage in cls.__mro__)
-
-
-def _apply_dataclass(cls: Any, *, nullable: bool) -> None:
-    dataclasses.dataclass(init=False, eq=False, repr=False)(cls)
-    if nullable:
-        cls.__dataclass_fields__[_UNKNOWN_FIELDS.name] = _UNKNOWN_FIELDS
+    inherited = {name: getattr(super(cls, cls), name, None) for name in _OF_DATACLASSES}
+    members = {name: field.for_dataclass() for name, field in cls._orbit_declared.items()}
+    # `dataclass` looks the module up, and that of the class may have left `sys.modules` by now.
+    members |= {"__annotations__": annotations_of(cls), "__doc__": cls.__doc__, "__module__": "builtins"}
+    twin: Any = type(cls.__name__, (type("Base", (), inherited),), members)
+    dataclasses.dataclass(init=False, eq=False, repr=False)(twin)
+    if NullableMessage in cls.__mro__:
+        twin.__dataclass_fields__[_UNKNOWN_FIELDS.name] = _UNKNOWN_FIELDS
+    for name, stand_in in _STAND_INS.items():
+        if vars(cls).get(name) is stand_in:
+            setattr(cls, name, getattr(twin, name))

@@ -52,7 +52,9 @@ def rich_fields(message: Message) -> Iterator[tuple[str, object, object]]:
 
 def has_secret_field(cls: type) -> bool:
     """Return whether a dataclass, or a class that derives from one, declares a secret field. This makes no plan."""
-    declared = getattr(cls, "__dataclass_fields__", {}).values()
+    if not hasattr(cls, "__dataclass_fields__"):
+        return False
+    declared = cls.__dataclass_fields__.values()
     return any(getattr(field.metadata.get("betterproto"), "redacted", False) for field in declared)
 
 
