@@ -32,7 +32,8 @@ Graph = dict[str, set[str]]
 #: Classes that refer to each other: the first module names a class of the second, under `if TYPE_CHECKING:` only.
 BACK_REFERENCES = {
     ("actors.calls.lifecycle", "actors.calls.cell"),
-    ("actors.transactions.driver", "actors.transactions.enlistment"),
+    ("actors.transactions.attempts", "actors.transactions.driver"),
+    ("actors.transactions.attempts", "actors.transactions.enlistment"),
     ("actors.turns.writers", "actors.turns.enlistment"),
     ("node.admin.page.application", "node.admin.visibility"),
     ("actors.values.classes", "actors.values.build"),

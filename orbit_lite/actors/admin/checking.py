@@ -24,11 +24,11 @@ from orbit_lite.actors.admin.exporting import TRANSACTION
 from orbit_lite.actors.admin.import_checks import check_call, read_collection
 from orbit_lite.actors.admin.saved import is_collection
 from orbit_lite.actors.collections.discovery import declare_collections
+from orbit_lite.actors.context import ActorContext
 from orbit_lite.actors.idempotency import read_method_note, reservation_id
 from orbit_lite.actors.layouts import Layout
 from orbit_lite.actors.model.json_values import parse_result
 from orbit_lite.actors.queues.declaring import QUEUE_TYPE
-from orbit_lite.actors.reference import ActorContext
 from orbit_lite.actors.registry import ActorRegistry, ActorType
 from orbit_lite.actors.runs.layout import INBOX, RUNS, SIGNALS, STEPS
 from orbit_lite.actors.runs.problems import RESUME_ADVICE, needs_only_code

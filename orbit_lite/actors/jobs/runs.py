@@ -14,8 +14,8 @@ from typing import Any, cast
 
 from orbit_lite._base.runtime.outcomes import run_from_thread
 from orbit_lite.actors.call import current_call
+from orbit_lite.actors.context import ActorContext
 from orbit_lite.actors.ports import ActorCaller
-from orbit_lite.actors.reference import ActorContext
 from orbit_lite.actors.runs.failures import Failure
 from orbit_lite.actors.runs.links import Placement
 from orbit_lite.actors.runs.reading import saved_failures, saved_run, saved_steps

@@ -14,7 +14,8 @@ from functools import partial
 from typing import TypeVar
 
 from orbit_lite.actors.calls.cell import Cell
-from orbit_lite.actors.transactions.driver import LocalRun, Transactions
+from orbit_lite.actors.transactions.attempts import LocalRun
+from orbit_lite.actors.transactions.driver import Transactions
 from orbit_lite.actors.transactions.locks import Locks
 from orbit_lite.actors.transactions.participant import lock_for, propose
 from orbit_lite.actors.transactions.running import Run, run_transaction

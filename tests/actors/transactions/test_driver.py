@@ -17,7 +17,7 @@ import pytest
 from orbit_lite._base.backoff import FAILOVER, Backoff
 from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.actors.proxy import proxy_to
-from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.actors.transactions.attempts import LocalRun
 from orbit_lite.errors import ConnectError, DrainingError, InvocationFailed, LeaseExpired, StateUnavailable
 from orbit_lite.model import AddressableReference, InvocationRequest, Json
 from tests.helpers.bank import Funds

@@ -12,7 +12,7 @@ from typing import Any
 
 from orbit_lite.actors import ActorSystem
 from orbit_lite.actors.queries.query import Condition, Search
-from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.actors.transactions.attempts import LocalRun
 from orbit_lite.actors.turns.scope import scope_of
 from orbit_lite.errors import ConnectError, Executed, InvocationFailed, OrbitError, TransactionAborted, UniqueViolation
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId, TransactionOperation

@@ -13,7 +13,7 @@ from typing import Any, cast
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.actors.call import current_call
 from orbit_lite.actors.proxy import proxy_to
-from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.actors.transactions.attempts import LocalRun
 from orbit_lite.actors.turns.scope import Scope, scope_of
 from orbit_lite.errors import IdempotencyKeyReused, NetworkError, OrbitError, TransactionAborted
 from orbit_lite.model import AddressableReference, NodeId, TransactionOperation

@@ -27,7 +27,7 @@ from orbit_lite.actors.runs.links import MadeCall
 from orbit_lite.actors.runs.rows import CANCEL, StepRow
 from orbit_lite.actors.runs.states import StepEvent
 from orbit_lite.actors.threads import current_step
-from orbit_lite.actors.transactions.driver import LocalRun
+from orbit_lite.actors.transactions.attempts import LocalRun
 from orbit_lite.actors.transactions.running import is_passing
 from orbit_lite.actors.turns.scope import Scope, current_scope
 from orbit_lite.actors.turns.unserved import NO_HOST, as_received, is_retryable

@@ -11,7 +11,8 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager
 
-from orbit_lite.actors.transactions.driver import LocalRun, Transactions
+from orbit_lite.actors.transactions.attempts import LocalRun
+from orbit_lite.actors.transactions.driver import Transactions
 from orbit_lite.actors.transactions.fingerprints import as_of_client, is_of_node
 from orbit_lite.actors.transactions.running import without_stamp
 from orbit_lite.actors.wire.calls import read_call

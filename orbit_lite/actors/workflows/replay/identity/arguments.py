@@ -22,6 +22,8 @@ from orbit_lite.model import AddressableReference
 MAX_DEPTH = 7
 #: Plain values that count by their text.
 TEXT_TYPES = (UUID, Decimal, date, time, timedelta)
+#: The modules of `ActorRef` and `ActorContext`. They import this package, so it cannot import their classes.
+_MODULES_OF_REFERENCES = ("orbit_lite.actors.reference", "orbit_lite.actors.context")
 
 
 def digest_of(text: str) -> str:
@@ -83,6 +85,6 @@ def actor_of(value: Any) -> AddressableReference | None:
     reference: AddressableReference | None = None
     if issubclass(cls, Proxy):
         reference = reference_of(value)
-    elif cls.__module__ == "orbit_lite.actors.reference":  # that module imports this package
+    elif cls.__module__ in _MODULES_OF_REFERENCES:
         reference = getattr(value, "reference", None)
     return reference
