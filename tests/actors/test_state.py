@@ -20,7 +20,7 @@ from orbit_proto.orbit.shared import NodeIdProto
 if TYPE_CHECKING:
     from pathlib import Undefined  # type: ignore[attr-defined]
 
-    from tests.actors.memory_records import MemoryRecords
+    from tests.helpers.memory_records import MemoryRecords
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -16,6 +15,7 @@ from typing import Any, TypeAlias
 import pytest
 
 from orbit_lite.cli.main import main
+from tests.helpers.programs import importing_from, running_python
 
 ACTORS = """
 import asyncio
@@ -89,31 +89,16 @@ def start() -> Iterator[Start]:
 
 @contextmanager
 def processes() -> Iterator[Start]:
-    running: list[Process] = []
-
     def start_one(*arguments: object, modules: Path | None = None) -> Process:
         ours = ("ORBIT_", "PYTHONUNBUFFERED")  # most users' Python buffers what goes into a pipe
         environ = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
         if modules is not None:
-            environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(modules), environ.get("PYTHONPATH")]))
-        process = subprocess.Popen(
-            [sys.executable, "-m", "orbit_lite", *map(str, arguments)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=environ,
-            encoding="utf-8",
-        )
-        running.append(process)
-        return process
+            environ |= importing_from(modules)
+        pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE, "encoding": "utf-8"}
+        return running.enter_context(running_python("-m", "orbit_lite", *arguments, env=environ, **pipes))
 
-    yield start_one
-    for process in running:
-        process.kill()
-        process.wait()
-        for pipe in (process.stdin, process.stdout, process.stderr):
-            if pipe is not None:
-                pipe.close()
+    with ExitStack() as running:
+        yield start_one
 
 
 @contextmanager

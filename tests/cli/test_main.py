@@ -6,8 +6,6 @@ import json
 import os
 import re
 import signal
-import subprocess
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -17,6 +15,7 @@ import pytest
 import orbit_lite
 from orbit_lite.cli.main import cli, main
 from tests import needs
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.quick
 
@@ -30,14 +29,14 @@ def test_the_version_is_printed_at_once(orbit: Callable[..., Any]) -> None:
 
 def test_a_verb_loads_what_it_needs_and_no_more() -> None:
     program = "import sys; from orbit_lite.cli.main import main; main(['version']); print(*sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
+    loaded = run_python("-c", program).stdout.split()
     assert not {"rich", "grpclib", "betterproto", "orbit_lite.rpc", "orbit_lite.node"} & set(loaded)
 
 
 def test_a_question_that_orchestrators_ask_all_the_time_loads_even_less(node: dict[str, Any]) -> None:
     health = f"from orbit_lite.cli.main import main; main(['health', '-e', {node['url']!r}])"
     program = f"import sys; at_start = set(sys.modules); {health}; print(*set(sys.modules) - at_start)"
-    told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    told = run_python("-c", program)
     serving, loaded = told.stdout.splitlines()
     assert serving == "SERVING"
     assert not {"asyncio", "ssl", "orbit_lite.rpc", "orbit_lite.model"} & set(loaded.split())
@@ -133,12 +132,8 @@ def test_the_endpoint_may_come_from_the_environment(orbit: Callable[..., Any], m
 @pytest.mark.slow
 def test_a_terminal_that_cannot_show_a_character_gets_an_escape(node: dict[str, Any]) -> None:
     for options, expected in (["--json"], '["\\ud83e\\udd8a"]\n'), ([], '[\n  "\\ud83e\\udd8a"\n]\n'):
-        told = subprocess.run(
-            [sys.executable, "-m", "orbit_lite", "invoke", "-e", node["url"], *options, "Echo", "x", "echo", "🦊"],
-            env=os.environ | {"PYTHONIOENCODING": "ascii"},
-            capture_output=True,
-            text=True,
-        )
+        words = ["-m", "orbit_lite", "invoke", "-e", node["url"], *options, "Echo", "x", "echo", "🦊"]
+        told = run_python(*words, env=os.environ | {"PYTHONIOENCODING": "ascii"})
         assert (told.stdout, told.stderr) == (expected, "")
 
 
@@ -158,12 +153,8 @@ def test_completion_scripts_call_the_program(orbit: Callable[..., Any]) -> None:
 
 
 def test_the_shell_gets_completions() -> None:
-    told = subprocess.run(
-        [sys.executable, "-m", "orbit_lite"],
-        env=os.environ | {"_ORBIT_LITE_COMPLETE": "zsh_complete", "COMP_WORDS": "orbit-lite sta", "COMP_CWORD": "1"},
-        capture_output=True,
-        text=True,
-    )
+    asked = {"_ORBIT_LITE_COMPLETE": "zsh_complete", "COMP_WORDS": "orbit-lite sta", "COMP_CWORD": "1"}
+    told = run_python("-m", "orbit_lite", env=os.environ | asked)
     assert "status" in told.stdout.split("\n")
 
 

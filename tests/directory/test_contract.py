@@ -35,7 +35,7 @@ def info(name: NodeId, types: tuple[str, ...], status: NodeStatus = NodeStatus.A
     return NodeInfo(name, f"http://{name.key}:1", 1, NodeCapabilities(types), status)
 
 
-class Cluster(Protocol):
+class Directories(Protocol):
     """The nodes of a test."""
 
     async def start(self, name: NodeId, *types: str) -> Directory: ...
@@ -142,8 +142,8 @@ class OnEtcd:
             await node.directory.stop()
 
 
-def for_every_directory(scenario: Callable[[Any], Awaitable[None]]) -> Callable[[type[Cluster]], None]:
-    async def play(make: Callable[[], Cluster]) -> None:
+def for_every_directory(scenario: Callable[[Any], Awaitable[None]]) -> Callable[[type[Directories]], None]:
+    async def play(make: Callable[[], Directories]) -> None:
         cluster = make()
         try:
             await scenario(cluster)
@@ -151,7 +151,7 @@ def for_every_directory(scenario: Callable[[Any], Awaitable[None]]) -> Callable[
             await cluster.stop()
 
     @pytest.mark.parametrize("kind", [Announced, Replicated, OnEtcd])
-    def test(kind: type[Cluster]) -> None:
+    def test(kind: type[Directories]) -> None:
         run(play(kind))
 
     test.__name__, test.__doc__ = scenario.__name__, scenario.__doc__
@@ -171,7 +171,7 @@ async def homes(*directories: Directory) -> dict[AddressableReference, NodeId]:
 
 
 @for_every_directory
-async def test_every_node_lists_all_members_itself_first(cluster: Cluster) -> None:
+async def test_every_node_lists_all_members_itself_first(cluster: Directories) -> None:
     nodes = [await cluster.start(name, "Account") for name in NAMES]
     await settled()
     listed = [[view.node.id for view in node.members()] for node in nodes]
@@ -182,7 +182,7 @@ async def test_every_node_lists_all_members_itself_first(cluster: Cluster) -> No
 
 
 @for_every_directory
-async def test_nodes_that_left_or_fell_silent_are_not_reachable(cluster: Cluster) -> None:
+async def test_nodes_that_left_or_fell_silent_are_not_reachable(cluster: Directories) -> None:
     node = await cluster.start(A, "Account")
     for name in (B, C):
         await cluster.start(name, "Account")
@@ -198,7 +198,7 @@ async def test_nodes_that_left_or_fell_silent_are_not_reachable(cluster: Cluster
 
 
 @for_every_directory
-async def test_a_change_of_the_members_is_told(cluster: Cluster) -> None:
+async def test_a_change_of_the_members_is_told(cluster: Directories) -> None:
     node = await cluster.start(A, "Account")
     await settled()
     news = asyncio.create_task(node.next_change())
@@ -209,7 +209,7 @@ async def test_a_change_of_the_members_is_told(cluster: Cluster) -> None:
 
 
 @for_every_directory
-async def test_hosts_are_the_nodes_that_have_the_type(cluster: Cluster) -> None:
+async def test_hosts_are_the_nodes_that_have_the_type(cluster: Directories) -> None:
     nodes = [await cluster.start(A, "Account"), await cluster.start(B, "Account", "Order"), await cluster.start(C)]
     await settled()
     for node in nodes:
@@ -219,7 +219,7 @@ async def test_hosts_are_the_nodes_that_have_the_type(cluster: Cluster) -> None:
 
 
 @for_every_directory
-async def test_a_node_has_an_address(cluster: Cluster) -> None:
+async def test_a_node_has_an_address(cluster: Directories) -> None:
     node = await cluster.start(A, "Account")
     await cluster.start(B)
     await settled()
@@ -229,7 +229,7 @@ async def test_a_node_has_an_address(cluster: Cluster) -> None:
 
 
 @for_every_directory
-async def test_all_nodes_find_an_actor_at_one_home_and_only_that_may_run_it(cluster: Cluster) -> None:
+async def test_all_nodes_find_an_actor_at_one_home_and_only_that_may_run_it(cluster: Directories) -> None:
     nodes = {name: await cluster.start(name, "Account") for name in NAMES}
     await settled()
     places = await homes(*nodes.values())
@@ -241,7 +241,7 @@ async def test_all_nodes_find_an_actor_at_one_home_and_only_that_may_run_it(clus
 
 
 @for_every_directory
-async def test_an_actor_whose_type_nobody_hosts_is_not_found(cluster: Cluster) -> None:
+async def test_an_actor_whose_type_nobody_hosts_is_not_found(cluster: Directories) -> None:
     node = await cluster.start(A, "Account")
     await settled()
     with pytest.raises(AddressableNotFound):
@@ -249,7 +249,7 @@ async def test_an_actor_whose_type_nobody_hosts_is_not_found(cluster: Cluster) -
 
 
 @for_every_directory
-async def test_the_actors_of_a_node_that_is_gone_live_on_the_others(cluster: Cluster) -> None:
+async def test_the_actors_of_a_node_that_is_gone_live_on_the_others(cluster: Directories) -> None:
     nodes = {name: await cluster.start(name, "Account") for name in NAMES}
     await settled()
     before = await homes(*nodes.values())
@@ -263,7 +263,7 @@ async def test_the_actors_of_a_node_that_is_gone_live_on_the_others(cluster: Clu
 
 
 @for_every_directory
-async def test_an_epoch_stays_valid_while_the_permit_is_the_same(cluster: Cluster) -> None:
+async def test_an_epoch_stays_valid_while_the_permit_is_the_same(cluster: Directories) -> None:
     node = await cluster.start(A, "Account")
     await settled()
     for name in (B, C):
@@ -281,7 +281,7 @@ async def test_an_epoch_stays_valid_while_the_permit_is_the_same(cluster: Cluste
 
 
 @for_every_directory
-async def test_a_node_that_knows_its_cluster_waits_for_nothing(cluster: Cluster) -> None:
+async def test_a_node_that_knows_its_cluster_waits_for_nothing(cluster: Directories) -> None:
     node = await cluster.start(A, "Account")
     await settled()
     await node.refresh()

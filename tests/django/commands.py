@@ -1,15 +1,14 @@
 """What the tests do outside a project's processes."""
 
-import subprocess
-import sys
 from pathlib import Path
+
+from tests.helpers.programs import run_python
 
 CHECKS = Path(__file__).with_name("store")
 
 
 def python(*arguments, status=0):
-    done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True)
-    assert done.returncode == status, done.stdout + done.stderr
+    done = run_python(*arguments, status=status)
     return done.stdout + done.stderr
 
 

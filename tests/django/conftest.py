@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.helpers.programs import running_python
+
 HERE = Path(__file__).parent
 
 
@@ -39,9 +41,7 @@ def serve(port, tmp_path):
 
         def start(*options, port=port, waits=True):
             command = f"-m django orbit_serve --no-config --json -p {port} --http-port off".split()
-            process = subprocess.Popen([sys.executable, *command, *options], stdout=subprocess.PIPE, stderr=log)
-            stack.enter_context(process)
-            stack.callback(process.kill)
+            process = stack.enter_context(running_python(*command, *options, stderr=log))
             if waits:
                 assert json.loads(process.stdout.readline())["port"] == port
             return process

@@ -12,36 +12,19 @@ from orbit_lite import (
     InvocationFailed,
     Jobs,
     OrbitClient,
-    OrbitNode,
     actor,
     due_time,
     retryable,
     workflow,
 )
 from tests.helpers.bank import Account, Balance
+from tests.helpers.nodes import database_settings, numbered_nodes, until_acquainted
 from tests.helpers.waiting import until
 
 
 @pytest.fixture(params=["raft", pytest.param("postgres", marks=pytest.mark.slow)])
 def make_node(request, tmp_path, reserve_port):
-    """Return a function that makes the node of a number. Node 0 starts first."""
-    ports = [reserve_port() for _ in range(3)]
-    shared = {}
-    if request.param == "postgres":
-        shared["state"] = shared["directory"] = request.getfixturevalue("database_url")
-
-    def make(number, *actors, **options):
-        way = {"join": [f"127.0.0.1:{ports[0]}"]} if number else {"new_cluster": True}
-        store = shared or {"data_dir": tmp_path / str(number), "secure": False, **way}
-        return OrbitNode(node_id=f"node-{number}", port=ports[number], actors=actors, **store, **options)
-
-    return make
-
-
-async def until_acquainted(*nodes):
-    for node in nodes:
-        while sum(view.is_active for view in node.directory.members()) < len(nodes):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    return numbered_nodes(tmp_path, [reserve_port() for _ in range(3)], database_settings(request, request.param))
 
 
 async def test_a_scheduled_call_that_fails_after_a_change_on_another_node_is_parked(make_node):

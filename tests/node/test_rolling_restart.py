@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
 
 from orbit_lite.actors import ActorContext, actor
-from orbit_lite.model import Json, NodeId
-from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
+from orbit_lite.model import Json
+from orbit_lite.node import OrbitClient, OrbitNode
 from tests.helpers.counter import Counter
-from tests.helpers.waiting import until
+from tests.helpers.nodes import Cluster, until_all_host
 
 KEYS = [f"k{number}" for number in range(8)]
 
@@ -31,31 +31,18 @@ class Teller:
         return await self.context.actor("Teller", other).invoke("where")
 
 
-async def started(number: int, ports: list[int], shards: int) -> OrbitNode:
-    seeds = {NodeId(f"n{other}"): f"http://127.0.0.1:{port}" for other, port in enumerate(ports) if other != number}
-    config = NodeConfig(node_id=NodeId(f"n{number}"), port=ports[number], announce_interval=0.1, seed_nodes=seeds)
-    node = OrbitNode(config, shards=shards, shard_carrier="thread")
-    node.register(Teller)
-    await node.start()
-    return node
-
-
-async def settled(nodes: list[OrbitNode]) -> None:
-    await until(
-        lambda: (
-            not any(  # what a node has heard is no event of it
-                len(node.directory.hosts_of("Teller")) != len(nodes) for node in nodes
-            )
-        )
-    )
+@pytest.fixture
+async def cluster(shards: int) -> AsyncIterator[Cluster]:
+    async with Cluster(actors=[Teller], announce_interval=0.1, shards=shards, shard_carrier="thread") as cluster:
+        yield cluster
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 2])
-async def test_a_rolling_restart_under_load_loses_no_call(reserve_port: Callable[[], int], shards: int) -> None:
-    ports = [reserve_port() for _ in range(3)]
-    nodes = [await started(number, ports, shards) for number in range(3)]
-    await settled(nodes)
+async def test_a_rolling_restart_under_load_loses_no_call(cluster: Cluster, reserve_port: Callable[[], int]) -> None:
+    ports = {f"n{number}": reserve_port() for number in range(3)}
+    nodes = {name: await cluster.start_among(name, ports) for name in ports}
+    await until_all_host("Teller", *nodes.values())
     calls, is_over = 0, False
     seen: set[object] = set()
 
@@ -67,21 +54,19 @@ async def test_a_rolling_restart_under_load_loses_no_call(reserve_port: Callable
             calls += 1
 
     async with (
-        OrbitClient([f"http://127.0.0.1:{port}" for port in ports]) as client,
+        OrbitClient([f"http://127.0.0.1:{port}" for port in ports.values()]) as client,
         asyncio.TaskGroup() as group,
     ):
         for key in KEYS:
             group.create_task(load(client, key))
-        for number in range(3):
-            await nodes[number].drain(5.0)
-            await nodes[number].stop()
-            nodes[number] = await started(number, ports, shards)
-            await settled(nodes)
+        for name in ports:
+            await nodes[name].drain(5.0)
+            await nodes[name].stop()
+            nodes[name] = await cluster.start_among(name, ports)
+            await until_all_host("Teller", *nodes.values())
         is_over = True
     assert calls > 50
     assert seen == {"n0", "n1", "n2"}
-    for node in nodes:
-        await node.stop()
 
 
 async def test_a_node_that_drains_stays_in_consensus_until_its_clients_transactions_have_ended(tmp_path: Path) -> None:

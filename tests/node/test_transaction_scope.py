@@ -2,16 +2,17 @@
 
 import asyncio
 import itertools
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from uuid import uuid4
 
 import pytest
 
-from orbit_lite import InvocationFailed, OrbitClient, OrbitNode, TransactionAborted, actor
+from orbit_lite import InvocationFailed, OrbitClient, TransactionAborted, actor
 from orbit_lite.actors.transactions import locks
 from orbit_lite.actors.turns.scope import current_scope
 from orbit_lite.errors import Executed, ParseError
 from tests.helpers.bank import Funds
+from tests.helpers.nodes import Cluster
 from tests.helpers.waiting import settle
 
 
@@ -67,15 +68,14 @@ async def bank(request, tmp_path, monkeypatch):
     monkeypatch.setattr(locks, "_LOOK", 3600.0)  # no lock may need the periodic question to its coordinator
     tasks = {"go": asyncio.Event(), "began": asyncio.Event()}
     homes = {"Account:alice": "one", "Account:carol": "one", "Account:bob": "two", "Account:dave": "two"}
-    async with AsyncExitStack() as stack:
-        nodes = []
+    async with Cluster(tmp_path, placement=homes) as cluster:
         for name in ("one", "two"):
-            how = {"join": [nodes[0].url]} if nodes else {}
-            node = OrbitNode(port=0, node_id=name, data_dir=tmp_path / name, placement=homes, **how)
+            node = cluster.make(name, **cluster.place())
             node.register(Account, tasks=tasks)
-            nodes.append(await stack.enter_async_context(node))
+            await node.start()
+        nodes = list(cluster.nodes.values())
         await nodes[0].wait_for_members(2)
-        caller = nodes[0] if request.param == "node" else await stack.enter_async_context(OrbitClient(nodes[0].url))
+        caller = nodes[0] if request.param == "node" else await cluster.enter_async_context(OrbitClient(nodes[0].url))
         bank = Bank(nodes, caller, tasks)
         for key in ("alice", "bob"):
             await bank[key].add(100)

@@ -31,7 +31,7 @@ ALARMING = re.compile(
 SHORT_LOG = {"ORBIT_RAFT_SNAPSHOT_ENTRIES": "50", "ORBIT_RAFT_SNAPSHOT_TRAILING_ENTRIES": "5"}
 
 
-class Cluster:
+class MixedCluster:
     """Three nodes and their clients. Each process writes to a file named after it."""
 
     def __init__(self, folder, reserve_port, ends):
@@ -143,7 +143,7 @@ class Cluster:
 @pytest.fixture
 def cluster(tmp_path, reserve_port):
     with ExitStack() as ends:
-        cluster = Cluster(tmp_path, reserve_port, ends)
+        cluster = MixedCluster(tmp_path, reserve_port, ends)
         yield cluster
     for log in sorted(tmp_path.glob("*.log")):
         print(

@@ -2,16 +2,15 @@
 
 import asyncio
 import json
-from contextlib import AsyncExitStack
 
 import pytest
 
 from orbit_lite import OrbitClient
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.cli.main import main
 from releases import RELEASES, VERSIONS, environment
 from tests.helpers.browser import CHROMIUM, Browser
+from tests.helpers.processes import Cluster
 from tests.node.admin.page.visitor import Visitor
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
@@ -19,15 +18,10 @@ pytestmark = [pytest.mark.upgrade, pytest.mark.skipif(CHROMIUM is None, reason="
 
 async def test_each_members_page_shows_both_releases(code_of, tmp_path, capsys):
     released = {"PYTHONPATH": environment(code_of(RELEASES[-1]))["PYTHONPATH"], "PYTHONSAFEPATH": "1"}
-    options = "--actors", Account.__module__, "--http-port", "0"
-    async with AsyncExitStack() as stack:
-        old = NodeProcess("old", tmp_path, *options, settings=released)
-        stack.push_async_callback(old.kill)
-        await old.start()
-        new = NodeProcess("new", tmp_path, *options, "--join", old.url)
-        stack.push_async_callback(new.kill)
-        await new.start()
-        browser = stack.enter_context(Browser())
+    async with Cluster(tmp_path, "--actors", Account.__module__, "--http-port", "0") as cluster:
+        old = await cluster.start("old", **released)
+        new = await cluster.start("new", "--join", old.url)
+        browser = cluster.enter_context(Browser())
         visitor = Visitor(browser)
         await visitor.open(new.page)
         await visitor.sees("#headline", "Both nodes work.")

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -27,26 +27,18 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
-
-if TYPE_CHECKING:
-    from tests.transactions.world import World
-
-Story = Callable[["World"], Awaitable[None]]
+from tests.transactions.world import World, balances
 
 NOTHING, ALL = [0, 0, 0], [5, 5, 5]
 
 
-def balances(world: World) -> list[int]:
-    return [node.bank.balance for node in world.participants]
-
-
-def test_all_participants_commit_and_nothing_is_left(worlds: type[World]) -> None:
-    world = worlds().run()
+def test_all_participants_commit_and_nothing_is_left() -> None:
+    world = World().run()
     assert (world.outcome, balances(world)) == ("committed", ALL)
     assert world.steps.index("n1 writes Decide") < world.steps.index("n1 sends commit to a")
 
 
-def test_each_participant_gets_only_its_own_operations_in_one_message(worlds: type[World]) -> None:
+def test_each_participant_gets_only_its_own_operations_in_one_message() -> None:
     async def story(world: World) -> None:
         a, b = AddressableReference.of("A", "x"), AddressableReference.of("B", "x")
         operations = [TransactionOperation(str(n), target, "add", n) for n, target in enumerate((a, b, a, b, a))]
@@ -58,11 +50,11 @@ def test_each_participant_gets_only_its_own_operations_in_one_message(worlds: ty
             node.bank.balance = 0
             node.bank.committed.clear()
 
-    worlds().run(story)
+    World().run(story)
 
 
 @pytest.mark.parametrize("number", [1, 100])
-def test_any_number_of_participants_commits(worlds: type[World], number: int) -> None:
+def test_any_number_of_participants_commits(number: int) -> None:
     async def story(world: World) -> None:
         targets = [AddressableReference.of("ABC"[index % 3], index) for index in range(number)]
         await world.nodes["n1"].driver.commit([TransactionOperation("1", target, "add", 0) for target in targets])
@@ -71,10 +63,10 @@ def test_any_number_of_participants_commits(worlds: type[World], number: int) ->
         for node in world.participants:
             node.bank.committed.clear()
 
-    worlds().run(story)
+    World().run(story)
 
 
-def test_a_database_aborts_only_when_it_has_prepared(worlds: type[World]) -> None:
+def test_a_database_aborts_only_when_it_has_prepared() -> None:
     """Otherwise it would keep what it has prepared, and nobody would know."""
 
     async def slow_down(world: World) -> None:
@@ -95,10 +87,10 @@ def test_a_database_aborts_only_when_it_has_prepared(worlds: type[World]) -> Non
         assert (n1.bank.prepared, n1.bank.committed) == ({}, [])
         assert world.steps.index("n1 prepare") < world.steps.index("n1 abort")
 
-    worlds().run(story)
+    World().run(story)
 
 
-def test_a_participant_that_cannot_prepare_aborts_all_and_the_caller_learns_why(worlds: type[World]) -> None:
+def test_a_participant_that_cannot_prepare_aborts_all_and_the_caller_learns_why() -> None:
     async def story(world: World) -> None:
         world.nodes["b"].bank.refuses = True
         operation = TransactionOperation("1", AddressableReference.of("B", "x"), "add", 5)
@@ -106,13 +98,13 @@ def test_a_participant_that_cannot_prepare_aborts_all_and_the_caller_learns_why(
             await world.nodes["n1"].driver.commit([operation])
         await world.commit()
 
-    world = worlds().run(story)
+    world = World().run(story)
     assert (world.outcome, balances(world)) == ("aborted", NOTHING)
     assert not any("sends abort to b" in step for step in world.steps)  # it has nothing to undo
 
 
 @pytest.mark.parametrize("refuses_abort", [False, True])
-def test_a_peer_that_rejects_prepare_with_an_error_gets_one_abort(worlds: type[World], refuses_abort: bool) -> None:
+def test_a_peer_that_rejects_prepare_with_an_error_gets_one_abort(refuses_abort: bool) -> None:
     """Orbit-RS sends only the kind of error, which may be that of a call after its work. It may never acknowledge."""
     heard = []
 
@@ -125,7 +117,7 @@ def test_a_peer_that_rejects_prepare_with_an_error_gets_one_abort(worlds: type[W
         world.nodes["b"].driver.handle = handle  # type: ignore[method-assign]
         await world.commit()
 
-    assert worlds().run(story).outcome == "aborted"
+    assert World().run(story).outcome == "aborted"
     assert heard == ["prepare", "abort"]
 
 
@@ -146,13 +138,11 @@ def test_a_peer_that_rejects_prepare_with_an_error_gets_one_abort(worlds: type[W
         pytest.param({"n1 writes Decide": "disk full"}, NOTHING, id="the coordinator cannot write its decision"),
     ],
 )
-def test_a_failure_has_one_outcome_everywhere(
-    worlds: type[World], plan: dict[int | str, str], outcome: list[int]
-) -> None:
-    assert balances(worlds(plan).run()) == outcome
+def test_a_failure_has_one_outcome_everywhere(plan: dict[int | str, str], outcome: list[int]) -> None:
+    assert balances(World(plan).run()) == outcome
 
 
-def test_a_participant_that_is_cut_off_for_an_hour_waits_and_the_others_do_not(worlds: type[World]) -> None:
+def test_a_participant_that_is_cut_off_for_an_hour_waits_and_the_others_do_not() -> None:
     async def story(world: World) -> None:
         c = world.nodes["c"]
         commit = asyncio.create_task(world.commit())
@@ -167,10 +157,10 @@ def test_a_participant_that_is_cut_off_for_an_hour_waits_and_the_others_do_not(w
         assert next(world.nodes["n1"].driver.samples()).value == 1
         c.is_cut_off = False
 
-    assert balances(worlds().run(story)) == ALL
+    assert balances(World().run(story)) == ALL
 
 
-def test_the_decision_waits_until_the_log_takes_it(worlds: type[World]) -> None:
+def test_the_decision_waits_until_the_log_takes_it() -> None:
     async def story(world: World) -> None:
         world.spawn(block(world))
         await world.commit()
@@ -182,31 +172,31 @@ def test_the_decision_waits_until_the_log_takes_it(worlds: type[World]) -> None:
         await world.pause(60.0)
         n1.log_error = None
 
-    world = worlds().run(story)
+    world = World().run(story)
     assert (world.outcome, balances(world)) == ("in doubt", ALL)
 
 
 @pytest.mark.parametrize("pause", [9.99, 9.995, 9.996, 9.997, 9.998, 9.999, 10.0, 10.01])
-def test_a_last_vote_that_meets_the_time_limit_gives_one_decision(worlds: type[World], pause: float) -> None:
+def test_a_last_vote_that_meets_the_time_limit_gives_one_decision(pause: float) -> None:
     async def story(world: World) -> None:
         world.nodes["b"].pause = pause / 2  # it makes two steps before it votes
         await world.commit()
 
-    worlds().run(story)
+    World().run(story)
 
 
-def test_a_coordinator_that_was_taken_for_dead_cannot_commit_any_more(worlds: type[World]) -> None:
+def test_a_coordinator_that_was_taken_for_dead_cannot_commit_any_more() -> None:
     async def story(world: World) -> None:
         world.nodes["b"].pause = 3.0
         world.suspects.add("n1")
         await world.commit()
 
-    world = worlds().run(story)
+    world = World().run(story)
     assert (world.outcome, balances(world)) == ("aborted", NOTHING)
 
 
 @pytest.mark.slow
-def test_a_node_finishes_hundreds_of_transactions_of_a_dead_one(worlds: type[World]) -> None:
+def test_a_node_finishes_hundreds_of_transactions_of_a_dead_one() -> None:
     async def story(world: World) -> None:
         n1, number = world.nodes["n1"], 300
         operation = TransactionOperation("1", AddressableReference.of("A", "x"), "add", 0)
@@ -220,12 +210,12 @@ def test_a_node_finishes_hundreds_of_transactions_of_a_dead_one(worlds: type[Wor
         assert {type(answer) for answer in answers} == {TransactionAborted}
 
     logging.disable(logging.INFO)
-    worlds().run(story)
+    World().run(story)
     logging.disable(logging.NOTSET)
 
 
-async def test_a_transaction_needs_operations(worlds: type[World]) -> None:
-    n1 = worlds().nodes["n1"]
+async def test_a_transaction_needs_operations() -> None:
+    n1 = World().nodes["n1"]
     n1.start()
     with pytest.raises(ConfigurationError, match="at least one"):
         await n1.driver.commit([])
@@ -252,7 +242,7 @@ class Listener:
         self.heard.append(message)
 
 
-def foreign(worlds: type[World], story: Callable[[Any, Listener], Awaitable[None]]) -> World:
+def foreign(story: Callable[[Any, Listener], Awaitable[None]]) -> World:
     """Let a story talk to node `a` as a foreign coordinator does."""
     listener = Listener()
 
@@ -264,7 +254,7 @@ def foreign(worlds: type[World], story: Callable[[Any, Listener], Awaitable[None
 
         await story(send, listener)
 
-    return worlds().run(play)
+    return World().run(play)
 
 
 def prepare(id: str = "t1") -> Prepare:
@@ -272,7 +262,7 @@ def prepare(id: str = "t1") -> Prepare:
     return Prepare(transaction(id), (TransactionOperation("1", ACCOUNT, "add", 7), others), 5.0)
 
 
-def test_a_late_prepare_after_an_abort_is_refused(worlds: type[World]) -> None:
+def test_a_late_prepare_after_an_abort_is_refused() -> None:
     async def story(send: Any, listener: Listener) -> None:
         await send(Abort(transaction()))
         await send(prepare())
@@ -280,29 +270,29 @@ def test_a_late_prepare_after_an_abort_is_refused(worlds: type[World]) -> None:
         assert acknowledged == Acknowledge(transaction(), ACCOUNT, success=True)
         assert vote.vote.type is VoteType.NO
 
-    foreign(worlds, story)
+    foreign(story)
 
 
-def test_a_repeated_prepare_gets_the_same_vote(worlds: type[World]) -> None:
+def test_a_repeated_prepare_gets_the_same_vote() -> None:
     async def story(send: Any, listener: Listener) -> None:
         for _ in range(3):
             await send(prepare())
         assert [heard.vote.type for heard in listener.heard] == [VoteType.YES] * 3
         await send(Abort(transaction()))
 
-    world = foreign(worlds, story)
+    world = foreign(story)
     assert world.steps.count("a prepare") == 1
 
 
-def test_a_commit_without_a_vote_is_not_acknowledged_as_done(worlds: type[World]) -> None:
+def test_a_commit_without_a_vote_is_not_acknowledged_as_done() -> None:
     async def story(send: Any, listener: Listener) -> None:
         await send(Commit(transaction()))
         assert [heard.success for heard in listener.heard] == [False]
 
-    foreign(worlds, story)
+    foreign(story)
 
 
-def test_a_participant_that_has_committed_objects_to_an_abort(worlds: type[World]) -> None:
+def test_a_participant_that_has_committed_objects_to_an_abort() -> None:
     """An Orbit-RS coordinator aborts what it has committed when its time limit is over."""
 
     async def story(send: Any, listener: Listener) -> None:
@@ -312,10 +302,10 @@ def test_a_participant_that_has_committed_objects_to_an_abort(worlds: type[World
         assert [getattr(heard, "success", None) for heard in listener.heard] == [None, True, False]
 
     with pytest.raises(AssertionError, match=r"\[7, 0, 0\]"):  # committed, and stays so
-        foreign(worlds, story)
+        foreign(story)
 
 
-def test_an_operator_can_decide_for_a_coordinator_that_is_lost(worlds: type[World]) -> None:
+def test_an_operator_can_decide_for_a_coordinator_that_is_lost() -> None:
     async def story(world: World) -> None:
         a = world.nodes["a"]
         world.nodes["n2"].is_cut_off = True
@@ -331,10 +321,10 @@ def test_an_operator_can_decide_for_a_coordinator_that_is_lost(worlds: type[Worl
         assert await a.driver.resolve("t1", is_commit=True, reason="") == 0
         world.nodes["n2"].is_cut_off = False
 
-    worlds().run(story)
+    World().run(story)
 
 
-def test_participants_follow_an_operator_even_if_the_asked_node_dies_in_between(worlds: type[World]) -> None:
+def test_participants_follow_an_operator_even_if_the_asked_node_dies_in_between() -> None:
     async def story(world: World) -> None:
         a = world.nodes["a"]
         world.nodes["n2"].is_cut_off = True
@@ -346,10 +336,10 @@ def test_participants_follow_an_operator_even_if_the_asked_node_dies_in_between(
         assert a.bank.prepared == {}
         world.nodes["n2"].is_cut_off = False
 
-    worlds().run(story)
+    World().run(story)
 
 
-def test_only_participants_vote_and_only_once(worlds: type[World]) -> None:
+def test_only_participants_vote_and_only_once() -> None:
     async def story(world: World) -> None:
         driver = world.nodes["n1"].driver
         world.nodes["b"].pause = 1.0
@@ -364,10 +354,10 @@ def test_only_participants_vote_and_only_once(worlds: type[World]) -> None:
         await driver.handle(a, Vote(begin.transaction, a, no), sender=FOREIGN)  # it has said YES
         assert await commit == "committed"
 
-    worlds().run(story)
+    World().run(story)
 
 
-def test_a_coordinator_answers_questions_from_the_log(worlds: type[World]) -> None:
+def test_a_coordinator_answers_questions_from_the_log() -> None:
     async def story(world: World) -> None:
         driver, heard = world.nodes["n2"].driver, Listener()
         world.nodes["a"].driver.handle = heard.handle  # type: ignore[method-assign]
@@ -389,4 +379,4 @@ def test_a_coordinator_answers_questions_from_the_log(worlds: type[World]) -> No
         with pytest.raises(TransactionAborted):
             await commit
 
-    worlds().run(story)
+    World().run(story)

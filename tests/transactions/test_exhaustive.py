@@ -10,7 +10,7 @@ import itertools
 import logging
 import random
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -21,11 +21,7 @@ from orbit_lite.transactions.entries import Close
 from orbit_lite.transactions.machine import DecisionMachine
 from orbit_lite.transactions.participant import BranchState, Duty, Order
 from orbit_lite.transactions.participants import Participants
-
-if TYPE_CHECKING:
-    from tests.transactions.world import Fault, World
-
-    Faults = Callable[..., Iterator[tuple[int, Fault]]]
+from tests.transactions.world import World, faults_of, single_faults
 
 
 @pytest.fixture(autouse=True)
@@ -36,39 +32,37 @@ def _quiet() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_no_single_fault_breaks_a_transaction(worlds: type[World], single_faults: Faults) -> None:
-    outcomes = {worlds({step: fault}, memory=0).run().outcome for step, fault in single_faults()}
+def test_no_single_fault_breaks_a_transaction() -> None:
+    outcomes = {World({step: fault}, memory=0).run().outcome for step, fault in single_faults()}
     assert outcomes == {"committed", "aborted", "in doubt"}
 
 
-def pairs(
-    worlds: type[World], single_faults: Faults, possible_faults: Callable[[str], Iterator[Fault]]
-) -> Iterator[dict[int | str, str]]:
+def pairs() -> Iterator[dict[int | str, str]]:
     """Yield each fault with each one that can follow it."""
     for first, fault in single_faults():
-        steps = worlds({first: fault}, memory=0).run().steps
+        steps = World({first: fault}, memory=0).run().steps
         for second in range(first + 1, len(steps)):
-            for other in possible_faults(steps[second]):
+            for other in faults_of(steps[second]):
                 yield {first: fault, second: other}
 
 
 @pytest.mark.slow
-def test_a_second_fault_makes_no_difference(worlds: type[World], single_faults: Faults, possible_faults: Any) -> None:
-    for plan in itertools.islice(pairs(worlds, single_faults, possible_faults), 0, None, 151):
-        worlds(plan, memory=0).run()
+def test_a_second_fault_makes_no_difference() -> None:
+    for plan in itertools.islice(pairs(), 0, None, 151):
+        World(plan, memory=0).run()
 
 
 @pytest.mark.crash
 @pytest.mark.timeout(3600)
-def test_no_two_faults_break_a_transaction(worlds: type[World], single_faults: Faults, possible_faults: Any) -> None:
-    for plan in pairs(worlds, single_faults, possible_faults):
-        worlds(plan, memory=0).run()
+def test_no_two_faults_break_a_transaction() -> None:
+    for plan in pairs():
+        World(plan, memory=0).run()
 
 
-def play(worlds: type[World], seed: int) -> None:
+def play(seed: int) -> None:
     """Let one transaction meet up to six faults, slow nodes, and a partition."""
     chance = random.Random(seed)
-    faults = [*worlds.faults]
+    faults = [*World.faults]
     plan: dict[int | str, str] = {chance.randrange(60): chance.choice(faults) for _ in range(chance.randint(1, 6))}
 
     async def story(world: World) -> None:
@@ -81,20 +75,20 @@ def play(worlds: type[World], seed: int) -> None:
         await world.commit()
         await world.pause(100.0)
 
-    worlds(plan, memory=chance.choice([0, 1000])).run(story)
+    World(plan, memory=chance.choice([0, 1000])).run(story)
 
 
 @pytest.mark.slow
-def test_faults_at_random_break_no_transaction(worlds: type[World]) -> None:
+def test_faults_at_random_break_no_transaction() -> None:
     for seed in range(40):
-        play(worlds, seed)
+        play(seed)
 
 
 @pytest.mark.crash
 @pytest.mark.timeout(3600)
-def test_many_faults_at_random_break_no_transaction(worlds: type[World]) -> None:
+def test_many_faults_at_random_break_no_transaction() -> None:
     for seed in range(20_000):
-        play(worlds, seed)
+        play(seed)
 
 
 # ------------------------------------------------------------ rules that are taken out
@@ -204,9 +198,9 @@ async def with_a_coordinator_taken_for_dead(world: World) -> None:
     ],
 )
 def test_each_rule_is_needed(
-    worlds: type[World], monkeypatch: pytest.MonkeyPatch, remove: Patch, story: Any, plan: dict[int | str, str]
+    monkeypatch: pytest.MonkeyPatch, remove: Patch, story: Any, plan: dict[int | str, str]
 ) -> None:
-    worlds(plan, memory=0).run(story)
+    World(plan, memory=0).run(story)
     remove(monkeypatch)
     with pytest.raises(AssertionError):
-        worlds(plan, memory=0).run(story)
+        World(plan, memory=0).run(story)

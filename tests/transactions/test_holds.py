@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated
 
 import pytest
 
 from orbit_lite import DurableList, OrbitNode, Unique, UniqueViolation, read_only
-from orbit_lite.actors import ActorAccess, ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.actors import ActorAccess, actor
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.store.retention import SPAN_MS
 from orbit_lite.errors import InvocationFailed, TimeoutError
-from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
+from orbit_lite.model import AddressableReference, Json, TransactionOperation
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.transactions.holds import ActorResource, HoldingJournal
+from tests.helpers.bank import Funds
+from tests.helpers.systems import make_system
 
 pytestmark = pytest.mark.pypy
 
@@ -30,10 +32,9 @@ class Balance:
 
 
 @actor("Account")
-class Account:
+class Account(Funds):
     state: Balance
     notes: DurableList[str]
-    context: ActorContext
 
     async def credit(self, cents: int, bonus: int = 0) -> int:
         self.state.cents += cents + bonus
@@ -43,9 +44,6 @@ class Account:
         if cents > self.state.cents:
             raise InvocationFailed.because("insufficient funds")
         self.state.cents -= cents
-        return self.state.cents
-
-    async def get(self) -> int:
         return self.state.cents
 
     async def remind(self) -> None:
@@ -87,25 +85,6 @@ class Chat:
         self.state.slug = slug
 
 
-class Everywhere:
-    """A directory of one node."""
-
-    def permit(self) -> int:
-        return 1
-
-    def epoch_of(self, reference: AddressableReference) -> int:
-        return 0
-
-    def known_home(self, reference: AddressableReference) -> NodeId | None:
-        return None
-
-    async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
-        return NodeId("n1")
-
-    def __getattr__(self, name: str) -> Any:
-        raise AttributeError(name)
-
-
 class Node(ActorAccess):
     """One node with durable actors. `restart` gives it new memory. in_doubt: transactions that are open in the log."""
 
@@ -124,19 +103,7 @@ class Node(ActorAccess):
             clock=lambda: self.now_ms,
             is_in_doubt=self.in_doubt.__contains__,
         )
-        registry = ActorRegistry()
-        registry.register(Account)
-        registry.register(Chat)
-        directory: Any = Everywhere()
-        invoker: Any = None
-        self.actors = ActorSystem(
-            NodeId("n1"),
-            registry=registry,
-            invoker=invoker,
-            directory=directory,
-            records=self.journal,
-            coordinators=invoker,
-        )
+        self.actors = make_system(Account, Chat, records=self.journal)
         self.resource = ActorResource(ALICE, self.actors, self.journal)
 
     def _way(self):

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from orbit_lite.errors import CommitRefused, StateUnknown, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import AddressableReference, TransactionOperation
 from orbit_lite.model.records import Change, ChangeSet, Life
-
-if TYPE_CHECKING:
-    from tests.transactions.world import World
+from tests.transactions.world import World, balances
 
 OPERATIONS = [TransactionOperation("1", AddressableReference.of(name, "x"), "add", 5) for name in "ABC"]
 
@@ -49,21 +47,17 @@ def start(world: World) -> Rows:
     return rows  # type: ignore[no-any-return]
 
 
-def balances(world: World) -> list[int]:
-    return [node.bank.balance for node in world.participants]
-
-
-def test_all_commit_when_the_own_changes_are_committed(worlds: type[World]) -> None:
+def test_all_commit_when_the_own_changes_are_committed() -> None:
     async def story(world: World) -> None:
         rows = start(world)
         await world.nodes["n1"].driver.commit(OPERATIONS, own=lambda marker: rows.commit(ChangeSet([marker])))
         await world.settle()
         assert rows.rows == {}  # the marker is gone
 
-    assert balances(worlds().run(story)) == [5, 5, 5]
+    assert balances(World().run(story)) == [5, 5, 5]
 
 
-def test_all_abort_when_the_own_changes_are_refused(worlds: type[World]) -> None:
+def test_all_abort_when_the_own_changes_are_refused() -> None:
     async def refuse(marker: Change) -> None:
         raise CommitRefused("the account has changed")
 
@@ -73,11 +67,11 @@ def test_all_abort_when_the_own_changes_are_refused(worlds: type[World]) -> None
             await world.nodes["n1"].driver.commit(OPERATIONS, own=refuse)
         assert caught.value.retryable
 
-    assert balances(worlds().run(story)) == [0, 0, 0]
+    assert balances(World().run(story)) == [0, 0, 0]
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
-def test_a_commit_with_an_unknown_outcome_is_looked_up(worlds: type[World], is_committed: bool) -> None:
+def test_a_commit_with_an_unknown_outcome_is_looked_up(is_committed: bool) -> None:
     async def story(world: World) -> None:
         rows = start(world)
 
@@ -90,13 +84,11 @@ def test_a_commit_with_an_unknown_outcome_is_looked_up(worlds: type[World], is_c
         (result,) = await asyncio.gather(committing, return_exceptions=True)
         assert isinstance(result, TransactionAborted) is not is_committed
 
-    assert balances(worlds().run(story)) == [5 * is_committed] * 3
+    assert balances(World().run(story)) == [5 * is_committed] * 3
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
-def test_another_node_learns_from_the_records_what_a_dead_coordinator_decided(
-    worlds: type[World], is_committed: bool
-) -> None:
+def test_another_node_learns_from_the_records_what_a_dead_coordinator_decided(is_committed: bool) -> None:
     async def story(world: World) -> None:
         rows = start(world)
         markers = []
@@ -113,4 +105,4 @@ def test_another_node_learns_from_the_records_what_a_dead_coordinator_decided(
         with pytest.raises((CommitRefused, KeyError)):  # the dead coordinator's commit comes too late
             await rows.commit(ChangeSet(markers))
 
-    assert balances(worlds().run(story)) == [5 * is_committed] * 3
+    assert balances(World().run(story)) == [5 * is_committed] * 3

@@ -7,6 +7,7 @@ import pytest
 from orbit_lite.errors import AddressableNotFound, ParseError, StateUnknown, TransactionAborted
 from orbit_lite.model import AddressableReference, TransactionOperation
 from orbit_lite.rpc import PermissionDenied
+from tests.transactions.world import World
 
 
 class Stock:
@@ -55,26 +56,26 @@ def refusal_by(stock, world, others=()):
 @pytest.mark.parametrize(
     "refusal", [ValueError, StateUnknown, TransactionAborted, PermissionDenied, ParseError, AddressableNotFound]
 )
-def test_abort_follows_whatever_prepare_has_raised(worlds, refusal, others):
+def test_abort_follows_whatever_prepare_has_raised(refusal, others):
     stock = Stock(refusal)
-    refusal_by(stock, worlds(), others)
+    refusal_by(stock, World(), others)
     assert (stock.reserved, stock.aborts) == (set(), 1)
 
 
 @pytest.mark.parametrize(("refusal", "is_retryable"), [(TransactionAborted, False), (ValueError, True)])
-def test_only_a_no_is_final(worlds, refusal, is_retryable):
-    assert refusal_by(Stock(refusal), worlds()).retryable is is_retryable
+def test_only_a_no_is_final(refusal, is_retryable):
+    assert refusal_by(Stock(refusal), World()).retryable is is_retryable
 
 
 @pytest.mark.parametrize("failure", [KeyError, StateUnknown])
-def test_after_a_no_a_failing_abort_is_tried_once_and_logged_and_the_transaction_ends(worlds, caplog, failure):
+def test_after_a_no_a_failing_abort_is_tried_once_and_logged_and_the_transaction_ends(caplog, failure):
     stock = Stock(TransactionAborted, failure=failure, failures=1_000)
-    refusal_by(stock, worlds())
+    refusal_by(stock, World())
     assert stock.aborts == 1
     assert any(line.startswith("stock:x did not take ABORTING") for line in caplog.messages)
 
 
-def test_a_no_that_arrives_after_the_decision_gets_one_abort_too(worlds):
+def test_a_no_that_arrives_after_the_decision_gets_one_abort_too():
     stock = Stock(TransactionAborted, failures=1_000)
 
     async def story(world):
@@ -84,11 +85,11 @@ def test_a_no_that_arrives_after_the_decision_gets_one_abort_too(worlds):
         with pytest.raises(TransactionAborted):
             await driver.commit([TransactionOperation("1", target, "add", 5) for target in targets])
 
-    worlds().run(story)
+    World().run(story)
     assert stock.aborts == 2
 
 
-def test_after_any_other_failure_of_prepare_abort_is_repeated_until_it_succeeds(worlds):
+def test_after_any_other_failure_of_prepare_abort_is_repeated_until_it_succeeds():
     stock = Stock(ValueError, failures=3)
-    refusal_by(stock, worlds())
+    refusal_by(stock, World())
     assert (stock.reserved, stock.aborts) == (set(), 4)

@@ -320,3 +320,14 @@ class World:
         run(play())
         self.check()
         return self
+
+
+def single_faults(*, memory: int = 1000) -> Iterator[tuple[int, Fault]]:
+    """Yield each fault that one undisturbed transaction can meet, with its step."""
+    for number, step in enumerate(World(memory=memory).run().steps):
+        for fault in faults_of(step):
+            yield number, fault
+
+
+def balances(world: World) -> list[int]:
+    return [node.bank.balance for node in world.participants]

@@ -20,6 +20,7 @@ from orbit_lite.model import AddressableReference, InvocationRequest, Json, Node
 from orbit_lite.model.ports import PassOn
 from orbit_lite.testing.clock import VirtualTimeLoop
 from tests import needs
+from tests.helpers.systems import make_system
 
 OTHER = NodeId("node-2")
 MEMORY = 1 << 16
@@ -173,8 +174,8 @@ async def outcome(way: Way, system: ActorSystem, method: str, arguments: str) ->
         return repr(error)
 
 
-async def story(make: Callable[..., ActorSystem], way: Way, calls: list[tuple[str, str]]) -> list[object]:
-    async with make(Worker) as system:
+async def story(way: Way, calls: list[tuple[str, str]]) -> list[object]:
+    async with make_system(Worker) as system:
         assert [value async for value in system.stream(ONE, "count", [])] == [1]
         told = [await outcome(way, system, *call) for call in calls]  # this teaches what fits
 
@@ -193,13 +194,9 @@ async def story(make: Callable[..., ActorSystem], way: Way, calls: list[tuple[st
 
 @pytest.mark.slow
 @given(st.lists(CALLS, max_size=12))
-def test_both_ways_tell_the_same_story(
-    durable_world: tuple[Callable[..., ActorSystem], object], calls: list[tuple[str, str]]
-) -> None:
-    make, _ = durable_world
-
+def test_both_ways_tell_the_same_story(calls: list[tuple[str, str]]) -> None:
     async def both() -> None:
-        assert await story(make, at_once, calls) == await story(make, plain, calls)
+        assert await story(at_once, calls) == await story(plain, calls)
 
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         runner.run(both())
@@ -249,15 +246,11 @@ async def passed_on(system: ActorSystem, way: str, answers: list[str]) -> list[o
 @pytest.mark.slow
 @given(st.lists(st.sampled_from(ANSWERS), max_size=5))
 @needs.fast_paths
-def test_both_ways_pass_a_call_on_alike(
-    durable_world: tuple[Callable[..., ActorSystem], object], answers: list[str]
-) -> None:
-    make, _ = durable_world
-
+def test_both_ways_pass_a_call_on_alike(answers: list[str]) -> None:
     async def both() -> None:
         ways = []
         for way in ("at once", "plain"):
-            async with make(Worker, placement=Placement({"Worker": OTHER})) as system:
+            async with make_system(Worker, placement=Placement({"Worker": OTHER})) as system:
                 ways.append(await passed_on(system, way, answers))
                 assert system._in_flight.all_calls() == []  # nothing that was left to others is forgotten here
         assert ways[0] == ways[1]

@@ -1,13 +1,12 @@
 """A deleted key leaves disks and exports."""
 
 import asyncio
-import subprocess
-import sys
 
 import pytest
 
 from orbit_lite import DurableDict, OrbitNode, actor
 from orbit_lite.actors.collections import dict as _dict
+from tests.helpers.programs import run_python
 
 SECRET = "first@example.org"
 
@@ -37,9 +36,7 @@ def has_secret(path):
 @pytest.mark.real_loop
 async def test_no_file_has_a_deleted_key_even_if_the_last_release_has_put_it_into_a_header(tmp_path, monkeypatch):
     def command(*words):
-        return asyncio.to_thread(
-            subprocess.run, [sys.executable, "-m", "orbit_lite", *words, "-e", node.url], check=True
-        )
+        return asyncio.to_thread(run_python, "-m", "orbit_lite", *words, "-e", node.url)
 
     async with OrbitNode(port=0, data_dir=tmp_path / "data", actors=[Club]) as node:
         new, closed, old, older = (node.actor(Club, key) for key in range(4))

@@ -1,13 +1,14 @@
 """One program with collections and indexes runs on every store, and again after its nodes are killed."""
 
 import asyncio
-import os
 from pathlib import Path
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, UniqueViolation
+from orbit_lite import OrbitNode, UniqueViolation
 from orbit_lite.cli.demo.cluster import Cluster
+from tests.helpers.processes import client_of
+from tests.helpers.programs import importing_from
 
 pytestmark = pytest.mark.real_loop
 
@@ -66,14 +67,9 @@ async def test_the_program_runs(chat, store, state, tmp_path):
 
 
 def cluster_of(count, folder, store, state):
-    settings = {"PYTHONPATH": os.pathsep.join([str(HERE), *filter(None, [os.environ.get("PYTHONPATH")])])}
+    settings = importing_from(HERE)
     settings |= {"ORBIT_SHARDS": "2"} if "shards" in store else {}
     return Cluster(count, "chat", folder, settings=settings | ({"ORBIT_STATE": state} if state else {}))
-
-
-def client_of(cluster):
-    urls = [node.url for node in cluster.nodes]
-    return OrbitClient(urls, cluster_file=cluster.cluster_file, request_timeout=PATIENCE)
 
 
 @pytest.mark.crash
@@ -85,7 +81,7 @@ async def test_the_program_runs_again_after_kill_9(chat, store, state, tmp_path)
             if said:
                 await cluster.nodes[0].kill()
                 await cluster.nodes[0].start()
-            async with client_of(cluster) as client:
+            async with client_of(cluster, PATIENCE) as client:
                 await cluster.guard(use(chat, client, said))
 
 
@@ -100,7 +96,7 @@ async def test_of_100_claims_of_a_slug_one_wins_while_nodes_are_killed(chat, sto
             return None
         return key
 
-    async with cluster_of(3, tmp_path, store, state) as cluster, client_of(cluster) as client:
+    async with cluster_of(3, tmp_path, store, state) as cluster, client_of(cluster, PATIENCE) as client:
         for node in cluster.nodes:
             claims = [asyncio.create_task(claim(node.name, f"{node.name} {number}")) for number in range(100)]
             await asyncio.wait(claims, return_when=asyncio.FIRST_COMPLETED)

@@ -1,15 +1,15 @@
 """A queue on three processes, of which each is killed once."""
 
 import asyncio
-import os
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
-from orbit_lite import OrbitClient
 from orbit_lite.cli.demo.cluster import Cluster
 from tests.actors.queues.queued_worker import Worker
+from tests.helpers.processes import client_of
+from tests.helpers.programs import importing_from
 
 JOBS, KEYS, PATIENCE = 30, 3, 120.0
 
@@ -18,11 +18,10 @@ JOBS, KEYS, PATIENCE = 30, 3, 120.0
 @pytest.mark.real_loop
 @pytest.mark.timeout(400)
 async def test_a_queue_keeps_its_limits_and_finishes_every_job(tmp_path):
-    path = os.pathsep.join([str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])])
     (log := tmp_path / "jobs").touch()
-    async with Cluster(3, "queued_worker", tmp_path, settings={"PYTHONPATH": path}) as cluster:
-        urls, runs = [node.url for node in cluster.nodes], []
-        async with OrbitClient(urls, cluster_file=cluster.cluster_file, request_timeout=PATIENCE) as client:
+    async with Cluster(3, "queued_worker", tmp_path, settings=importing_from(Path(__file__).parent)) as cluster:
+        runs = []
+        async with client_of(cluster, PATIENCE) as client:
             for node in cluster.nodes:
                 runs += await asyncio.gather(
                     *(

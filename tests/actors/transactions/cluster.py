@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from typing import Any, TypeVar
 
-from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem
+from orbit_lite.actors import ActorConfig, ActorSystem
 from orbit_lite.actors.transactions.coordinator import State
 from orbit_lite.directory import Placement
 from orbit_lite.errors import CommitRefused, ConnectError, OrbitError
@@ -18,6 +18,7 @@ from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, 
 from orbit_lite.model.participation import Trail, TransactionContext
 from orbit_lite.model.records import Change, ChangeSet, Life, TransactionEnd
 from orbit_lite.testing.simulation.kernel.process import repeatable
+from tests.helpers.systems import FixedHomes, make_system
 
 _Result = TypeVar("_Result")
 
@@ -138,14 +139,14 @@ class NodeRecords:
         return await self._append(lambda: self._log.settle(transaction))
 
 
-class Homes:
+class Homes(FixedHomes):
     """The directory of one node: each actor lives where its name hashes to.
 
     nodes: those that host actors. lease: None while the node may not run its actors.
     """
 
     def __init__(self, me: NodeId, nodes: list[NodeId]) -> None:
-        self._me = me
+        super().__init__(me)
         self._nodes = nodes
         self._placement = Placement()
         self.lease: int | None = 1
@@ -157,24 +158,6 @@ class Homes:
         home = self._placement.place(reference, self._nodes)
         assert home is not None
         return home
-
-    def epoch_of(self, reference: AddressableReference) -> int | None:
-        return 1 if self.home_of(reference) == self._me else None
-
-    def known_home(self, reference: AddressableReference) -> NodeId | None:
-        return self.home_of(reference)
-
-    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        return self.home_of(addressable)
-
-    async def refresh(self, reference: AddressableReference | None = None) -> None:
-        """Do nothing: all nodes agree."""
-
-    async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """Do nothing: homes are fixed."""
-
-    def awaited(self, addressable_type: str) -> str | None:
-        return None
 
 
 class Network:
@@ -290,13 +273,10 @@ class Cluster:
         return self._loop.time()
 
     def _begin(self, node_id: NodeId) -> ActorSystem:
-        registry = ActorRegistry()
-        for cls in self._classes if node_id != self.client else ():
-            registry.register(cls)
         network = Network(self, node_id)
-        return ActorSystem(
-            node_id,
-            registry=registry,
+        return make_system(
+            *self._classes if node_id != self.client else (),
+            node_id=node_id,
             invoker=network,
             directory=self.homes[node_id],
             records=NodeRecords(self, node_id),

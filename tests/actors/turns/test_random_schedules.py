@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
@@ -22,6 +22,8 @@ from orbit_lite.actors.model.json_values import parse_result
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing.clock import run
+from tests.helpers.memory_records import MemoryRecords
+from tests.helpers.systems import make_system
 
 pytestmark = pytest.mark.same_everywhere
 
@@ -126,13 +128,9 @@ def written(records: Any) -> list[int]:
 @pytest.mark.slow
 @settings(max_examples=2 * settings().max_examples)
 @given(st.lists(PLANS, min_size=1, max_size=8), st.lists(SECONDS, min_size=1, max_size=8))
-def test_nothing_learned_is_lost_and_nothing_counts_twice(
-    durable_world: tuple[Callable[..., ActorSystem], Any], plans: list[Plan], delays: list[int]
-) -> None:
-    make_system, records_of = durable_world
-
+def test_nothing_learned_is_lost_and_nothing_counts_twice(plans: list[Plan], delays: list[int]) -> None:
     async def scenario() -> None:
-        records = records_of(itertools.cycle(delays).__next__)
+        records = MemoryRecords(itertools.cycle(delays).__next__)
         systems = [make_system(Log, records=records) for _ in range(2)]
         callers = [Caller(number, plan, systems, records) for number, plan in enumerate(plans)]
         await asyncio.gather(*(caller.call() for caller in callers))

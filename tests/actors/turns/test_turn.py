@@ -26,7 +26,7 @@ from orbit_lite.model.records import Life
 from tests.helpers.bank import Funds
 
 if TYPE_CHECKING:
-    from tests.actors.memory_records import MemoryRecords
+    from tests.helpers.memory_records import MemoryRecords
 
 pytestmark = pytest.mark.quick
 

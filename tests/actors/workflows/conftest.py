@@ -1,6 +1,6 @@
 import pytest
 
-from tests.actors.workflows.scripted import Cluster, Node
+from tests.actors.workflows.scripted import Node, ScriptedCluster
 
 
 @pytest.fixture
@@ -10,4 +10,4 @@ def node():
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return ScriptedCluster()

@@ -107,7 +107,7 @@ class Node(Scripted, MemoryNode):
         await self.restart(actors=[Job])
 
 
-class Cluster(Scripted, MemoryCluster):
+class ScriptedCluster(Scripted, MemoryCluster):
     pass
 
 

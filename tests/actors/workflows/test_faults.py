@@ -1,7 +1,6 @@
 """One program on every store, and while its nodes are killed: in a simulation, and for real."""
 
 import asyncio
-import os
 import random
 from pathlib import Path
 
@@ -10,6 +9,8 @@ import pytest
 from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite.cli.demo.cluster import Cluster
 from orbit_lite.testing import MemoryCluster
+from tests.helpers.processes import client_of
+from tests.helpers.programs import importing_from
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
@@ -105,7 +106,7 @@ def test_each_step_takes_effect_once_while_simulated_nodes_fail(shop, seed, tmp_
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("store", ["raft", "postgres shards"])
 async def test_each_step_takes_effect_once_after_kill_9(shop, store, state, tmp_path):
-    settings = {"PYTHONPATH": os.pathsep.join([str(HERE), *filter(None, [os.environ.get("PYTHONPATH")])])}
+    settings = importing_from(HERE)
     settings |= {"ORBIT_SHARDS": "2", "ORBIT_STATE": state} if state else {}
     charges = tmp_path / "charges"
     charges.touch()
@@ -115,7 +116,7 @@ async def test_each_step_takes_effect_once_after_kill_9(shop, store, state, tmp_
 
     async with Cluster(1, "shop", tmp_path, settings=settings) as cluster:
         [node] = cluster.nodes
-        async with OrbitClient(node.url, cluster_file=cluster.cluster_file, request_timeout=PATIENCE) as client:
+        async with client_of(cluster, PATIENCE) as client:
             await launch(shop, client, charges)
             for count in (3, 8):
                 await cluster.guard(asyncio.wait_for(charged(count), PATIENCE))

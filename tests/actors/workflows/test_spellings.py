@@ -12,7 +12,7 @@ from orbit_lite.actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.clock import run
 from tests.actors.workflows.flows import cancel, fail
 from tests.actors.workflows.replays import replaying
-from tests.actors.workflows.scripted import Account, Cluster, Node
+from tests.actors.workflows.scripted import Account, Node, ScriptedCluster
 
 pytestmark = pytest.mark.real_loop
 
@@ -239,7 +239,7 @@ def test_a_step_that_fails_when_it_is_repeated_after_a_crash_raises_the_cancella
         return await effects_of(cluster, started)
 
     attempts = []
-    cluster = Cluster(nodes=1)
+    cluster = ScriptedCluster(nodes=1)
     assert cluster.play(play()) == ["refund", "apologize", "close"]
     assert attempts == ["reserve"] * 2
 

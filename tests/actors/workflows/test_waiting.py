@@ -2,8 +2,6 @@
 
 import asyncio
 import gc
-import subprocess
-import sys
 import weakref
 from contextlib import suppress
 
@@ -13,6 +11,7 @@ from orbit_lite import InvocationFailed, SerializationError, WorkflowCancelled
 from orbit_lite.actors.workflows.activation import inbox
 from orbit_lite.actors.workflows.execution import executions
 from orbit_lite.testing import virtual_time
+from tests.helpers.programs import run_python
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
@@ -299,9 +298,7 @@ main()
 
 @pytest.mark.slow
 def test_a_loop_that_catches_everything_stops_neither_its_node_nor_the_exit():
-    ended = subprocess.run(
-        [sys.executable, "-c", LOOP_THAT_CATCHES_ALL], capture_output=True, text=True, timeout=120, check=True
-    )
+    ended = run_python("-c", LOOP_THAT_CATCHES_ALL, timeout=120)
     assert ended.stdout == "none came\n"
     assert "write `except Exception:`" in ended.stderr
 

@@ -81,16 +81,6 @@ def _fresh():
     FIRST_STEP[0] = "check"
 
 
-@pytest.fixture
-def command(orbit):
-    async def run(*words, at=None, status=0):
-        told = await asyncio.to_thread(orbit, *words, *(("-e", at.url, "--timeout", "60s") if at else ()))
-        assert told.status == status, told.err
-        return told
-
-    return run
-
-
 def node_in(folder, **options):
     return OrbitNode(node_id="one", port=0, actors=[Payout, jobs], data_dir=folder, **options)
 

@@ -68,21 +68,6 @@ def _in_a_folder(tmp_path, monkeypatch):
     Path("passphrase").write_text("correct horse\n")
 
 
-@pytest.fixture
-def command(orbit):
-    """Run the program beside the event loop. It must end with `status`."""
-
-    async def run(*arguments, at=None, status=0):
-        place = () if at is None else ("-e", at.url, "--timeout", "60s")
-        if at is not None and at.certificates.has_authority and "--cluster-file" not in arguments:
-            place += ("--cluster-file", at.certificates.file)
-        told = await asyncio.to_thread(orbit, *arguments, *place)
-        assert told.status == status, told.err
-        return told
-
-    return run
-
-
 def node(folder, **settings):
     settings = {"node_id": "one", "port": 0, "failover_timeout": 30, **settings}
     return OrbitNode(actors=[Account], data_dir=Path(folder).absolute(), **settings)

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
 from collections import Counter
-from collections.abc import Callable
-from functools import partial
-from pathlib import Path
-from typing import Any
 
 import pytest
 
 from orbit_lite import OrbitClient, UniqueViolation
+from tests.helpers.processes import Cluster
+from tests.helpers.programs import importing_from
 from tests.helpers.waiting import until
 
 ACCOUNTS = """
@@ -50,32 +47,18 @@ class Account:
 """
 
 
-def serve(start, tmp_path, name, port, *place):
-    options = ("-n", name, "-p", port, "--data-dir", tmp_path / name, "--actors", "accounts", "--insecure", *place)
-    return start("serve", "--no-config", "--json", "--die-with-parent", *options, modules=tmp_path)
-
-
-async def three_nodes(start, orbit, tmp_path, ports=(0, 0, 0)):
-    """Return the processes by name, and their URLs, once all of them vote."""
+@pytest.fixture
+async def cluster(tmp_path):
     (tmp_path / "accounts.py").write_text(ACCOUNTS, encoding="utf-8")
-    processes, urls = {}, list[str]()
-    for name, port in zip(("n0", "n1", "n2"), ports, strict=True):
-        place = ("--join", urls[0].removeprefix("http://")) if urls else ("--new-cluster",)
-        processes[name] = serve(start, tmp_path, name, port, *place)
-        urls.append(json.loads(processes[name].stdout.readline())["url"])
-    status = partial(orbit, "raft", "status", "-e", urls[0], "--json")
-    while sum(member["voter"] for member in (await asyncio.to_thread(status)).document["members"]) < 3:
-        pass  # with fewer voters the end of one leaves no quorum
-    return processes, urls
+    async with Cluster(tmp_path, "--actors", "accounts", **importing_from(tmp_path)) as cluster:
+        yield cluster
 
 
 @pytest.mark.crash
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
-async def test_the_end_of_a_node_costs_its_clients_a_delay_and_no_call(
-    start: Callable[..., Any], orbit: Callable[..., Any], tmp_path: Path, end: signal.Signals
-) -> None:
-    processes, urls = await three_nodes(start, orbit, tmp_path)
+async def test_the_end_of_a_node_costs_its_clients_a_delay_and_no_call(cluster: Cluster, end: signal.Signals) -> None:
+    urls = await cluster.form(3)
     credited, is_over = Counter[str](), False
 
     async def credit(client: OrbitClient, key: str) -> None:
@@ -87,7 +70,7 @@ async def test_the_end_of_a_node_costs_its_clients_a_delay_and_no_call(
         for key in "abcdef":
             group.create_task(credit(client, key))
         await until(lambda: len(credited) == 6, within=None)
-        processes[str(await client.actor("Account", "a").invoke("home"))].send_signal(end)
+        cluster.nodes[str(await client.actor("Account", "a").invoke("home"))].send_signal(end)
         before = credited.copy()
         await until(lambda: all(credited[key] > before[key] + 1 for key in credited), within=None)
         is_over = True
@@ -97,21 +80,19 @@ async def test_the_end_of_a_node_costs_its_clients_a_delay_and_no_call(
 
 @pytest.mark.crash
 @pytest.mark.timeout(600)
-async def test_one_of_100_claims_of_a_unique_value_wins_while_each_node_is_killed(start, orbit, tmp_path, reserve_port):
-    ports = [reserve_port() for _ in range(3)]
-    processes, urls = await three_nodes(start, orbit, tmp_path, ports)
+async def test_one_of_100_claims_of_a_unique_value_wins_while_each_node_is_killed(cluster):
+    urls = await cluster.form(3)
     async with OrbitClient(urls, request_timeout=120.0) as client:
-        for name, port, answered in zip(processes, ports, (0, 1, 30), strict=True):
+        for name, answered in zip(cluster.nodes, (0, 1, 30), strict=True):
             rooms = [client.actor("Chat", f"{name}/{number}") for number in range(100)]
             claims = [asyncio.ensure_future(room.invoke("open", name)) for room in rooms]
             await asyncio.sleep(0.02)
             while sum(claim.done() for claim in claims) < answered:
                 await asyncio.wait([claim for claim in claims if not claim.done()], return_when=asyncio.FIRST_COMPLETED)
-            processes[name].kill()
+            await cluster.nodes[name].kill()
             outcomes = await asyncio.gather(*claims, return_exceptions=True)
             [(winner, _)] = await client.find("Chat", slug=name)
             assert outcomes.pop(int(winner.partition("/")[2])) is None
             assert [outcome for outcome in outcomes if not isinstance(outcome, UniqueViolation)] == []
-            await asyncio.to_thread(processes[name].wait)
-            assert await asyncio.to_thread(serve(start, tmp_path, name, port).stdout.readline)
+            await cluster.start(name, "--insecure")
         assert await client.find("Chat", slug__startswith="n").count() == 3

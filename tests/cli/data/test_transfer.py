@@ -25,6 +25,7 @@ from orbit_lite.cli.data import transfer as _transfer
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.helpers.counter import Count
+from tests.helpers.nodes import in_thread
 
 LINES = (
     '{"type":"Note","key":"é 🦊","version":3,"state":{"text":"a\u2028b"}}\n'
@@ -35,25 +36,8 @@ LINES = (
 @contextmanager
 def running(**options):
     """Run a node in a thread, and yield the option that names it."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-
-    async def start():
-        await (node := OrbitNode(port=0, **options)).start()
-        return node
-
-    try:
-        node = asyncio.run_coroutine_threadsafe(start(), loop).result()
-        try:
-            yield f"--endpoint={node.url}"
-        finally:
-            asyncio.run_coroutine_threadsafe(node.stop(), loop).result()
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.run_until_complete(loop.shutdown_default_executor())
-        loop.close()
+    with in_thread(lambda: OrbitNode(port=0, **options)) as node:
+        yield f"--endpoint={node.url}"
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ import importlib
 import json
 import shlex
 import shutil
-import subprocess
 import sys
 import sysconfig
 from collections.abc import Callable, Iterator
@@ -21,6 +20,7 @@ from orbit_lite.cli.generator import protoc
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.rpc import Channel, Server
+from tests.helpers.programs import run_python
 
 pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="isolated")]
 
@@ -281,9 +281,7 @@ def test_ruff_leaves_generated_files_alone_under_any_settings(orbit, protos):
         "format --check",
         "format --check --preview --line-length 20 --config format.indent-style='tab'",
     ):
-        ruff = [sys.executable, "-m", "ruff", *command.split(), "--isolated", "--no-cache", "out"]
-        done = subprocess.run(ruff, capture_output=True, text=True)
-        assert done.returncode == 0, done.stdout + done.stderr
+        run_python("-m", "ruff", *command.split(), "--isolated", "--no-cache", "out")
 
 
 @pytest.fixture

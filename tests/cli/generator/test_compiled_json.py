@@ -3,7 +3,6 @@
 import json
 import random
 import re
-import sys
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
@@ -18,6 +17,7 @@ from orbit_lite.codec._json.writer import Writer
 from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.codec.plan import plan_of
 from orbit_lite.errors import SerializationError
+from tests.helpers.tracing import counted_lines
 
 json_format = pytest.importorskip("google.protobuf.json_format", reason="the oracle of these tests")
 
@@ -143,21 +143,11 @@ def test_a_wide_message_shows_its_fields_in_their_order(made):
 
 
 def count_lines(operation):
-    lines = 0
-
-    def trace(frame, event, argument):
-        nonlocal lines
-        lines += 1
-        return trace
-
+    counts = []
     operation()
-    earlier = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    with counted_lines(counts):
         operation()
-    finally:
-        sys.settrace(earlier)
-    return lines
+    return counts[0]
 
 
 @pytest.mark.parametrize("convert", [to_json, printed, lambda message: message.to_dict()])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import json
+import re
 import signal
 from pathlib import Path
 
@@ -11,8 +11,10 @@ import pytest
 
 from orbit_lite import InvocationFailed, OrbitClient
 from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
-from orbit_lite.testing.ports import reserve
 from tests import needs
+from tests.helpers.processes import Cluster
+from tests.helpers.programs import importing_from
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
 
@@ -94,46 +96,26 @@ class Job:
 """
 
 
-class Cluster:
-    """Processes of `serve`, and a supervisor for them."""
+class Supervisor(Cluster):
+    """Restarts the nodes that end while a test waits. exits: their exit statuses."""
 
-    def __init__(self, start, orbit, folder: Path):
-        self.folder, self.processes, self.exits = folder, {}, []
-        self._start, self._orbit, self._commands, self._ports = start, orbit, {}, {}
+    def __init__(self, orbit, folder: Path):
+        super().__init__(folder, "--actors", "jobs", "--http-port", "off", **importing_from(folder))
+        self.exits = []
+        self._orbit = orbit
         (folder / "jobs.py").write_text(ACTORS, encoding="utf-8")
 
-    def url(self, name="n0"):
-        return f"http://127.0.0.1:{self._ports[name].port}"
-
-    async def form(self, count, *options, settings=""):
-        (self.folder / "node.toml").write_text(f"[server]\n{settings}", encoding="utf-8")
-        for name in [f"n{number}" for number in range(count)]:
-            self._ports[name] = reserve()
-            place = ("--join", self.url().removeprefix("http://")) if self.processes else ("--new-cluster",)
-            self._commands[name] = (
-                *("serve", "-c", self.folder / "node.toml", "--json", "--die-with-parent", "--insecure", "-n", name),
-                *("-p", self._ports[name].port, "--data-dir", self.folder / name, "--actors", "jobs"),
-                *("--http-port", "off", *place, *options),
-            )
-            await self._run(name)
-        while sum(one["voter"] for one in (await self.ask("raft", "status")).document["members"]) < count:
-            pass
-        return OrbitClient([self.url(name) for name in self._ports])
-
-    async def _run(self, name):
-        self.processes[name] = self._start(*self._commands[name], modules=self.folder)
-        assert json.loads(await asyncio.to_thread(self.processes[name].stdout.readline))
-
     async def ask(self, *command, node="n0"):
-        return await asyncio.to_thread(self._orbit, *command, "-e", self.url(node), "--json")
+        return await asyncio.to_thread(self._orbit, *command, "-e", self.nodes[node].url, "--json")
 
     async def until(self, is_so):
         """Restart the nodes that end, until the function returns something."""
         while not (result := await found if asyncio.iscoroutine(found := is_so()) else found):
-            for name, process in self.processes.items():
-                if process.poll() is not None:
-                    self.exits.append(process.returncode)
-                    await self._run(name)
+            for node in self.nodes.values():
+                if not node.is_running:
+                    self.exits.append(node.returncode)
+                    await node.kill()  # closes its pipes
+                    await node.start()
             await asyncio.sleep(0.05)
         return result
 
@@ -148,18 +130,11 @@ class Cluster:
     def go(self):
         (self.folder / "go").touch()
 
-    def close(self):
-        for process in self.processes.values():
-            process.kill()
-        for port in self._ports.values():
-            port.close()
-
 
 @pytest.fixture
-def cluster(start, orbit, tmp_path):
-    cluster = Cluster(start, orbit, tmp_path)
-    yield cluster
-    cluster.close()
+async def cluster(orbit, tmp_path):
+    async with Supervisor(orbit, tmp_path) as cluster:
+        yield cluster
 
 
 def call(client, key, method, *args):
@@ -168,10 +143,10 @@ def call(client, key, method, *args):
 
 @pytest.mark.pypy
 async def test_a_blocking_call_stays_on_its_node_while_the_others_name_it_and_take_its_neighbours(cluster):
-    async with await cluster.form(3) as client:
+    async with OrbitClient(await cluster.form(3)) as client:
         homes = {key: (await call(client, key, "home"))[0] for key in range(12)}
         neighbour = next(key for key, home in homes.items() if key and home == homes[0])
-        healthy = next(name for name in cluster.processes if name != homes[0])
+        healthy = next(name for name in cluster.nodes if name != homes[0])
         blocked = asyncio.ensure_future(call(client, 0, "block"))
         await cluster.until(lambda: cluster.runs("block"))
         assert (await call(client, neighbour, "home"))[0] != homes[0]
@@ -187,7 +162,7 @@ async def test_a_blocking_call_stays_on_its_node_while_the_others_name_it_and_ta
 
 @pytest.mark.pypy
 async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cluster):
-    async with await cluster.form(3, settings="stall_timeout = 2") as client:
+    async with OrbitClient(await cluster.form(3, ORBIT_STALL_TIMEOUT="2s")) as client:
         with pytest.raises(InvocationFailed, match="not tried again"):
             await cluster.result(call(client, 0, "block"))
     assert (len(cluster.runs("block")), cluster.exits) == (2, [1, 1])
@@ -195,26 +170,27 @@ async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cl
 
 @needs.other_stacks
 async def test_a_node_alone_survives_a_breakpoint_but_no_other_stall(cluster):
-    async with await cluster.form(1, settings="stall_timeout = 2") as client:
+    async with OrbitClient(await cluster.form(1, ORBIT_STALL_TIMEOUT="2s")) as client:
         assert await cluster.result(call(client, 0, "debug")) == 7
         assert not cluster.exits
         await asyncio.gather(client.actor("Job", 0).invoke("block", timeout=2), return_exceptions=True)
-    assert await asyncio.to_thread(cluster.processes["n0"].wait, 60) == 1
+    await asyncio.wait_for(cluster.nodes["n0"].wait(), 60)
+    assert cluster.nodes["n0"].returncode == 1
 
 
 async def test_the_actor_of_a_node_that_may_not_exit_moves_when_the_report_ends(cluster):
-    async with await cluster.form(3, settings="stall_timeout = 4\nexit_on_stall = false") as client:
+    async with OrbitClient(await cluster.form(3, ORBIT_STALL_TIMEOUT="4s", ORBIT_EXIT_ON_STALL="false")) as client:
         home, _ = await call(client, 0, "home")
         blocked = asyncio.ensure_future(client.actor("Job", 0).invoke("block", timeout=1))
         await cluster.until(lambda: cluster.runs("block"))
         await asyncio.gather(blocked, return_exceptions=True)
         assert (await call(client, 0, "home"))[0] != home
-        assert cluster.processes[home].poll() is None
+        assert cluster.nodes[home].is_running
 
 
 @pytest.mark.parametrize("is_transaction", [False, True])
 async def test_a_call_crashes_two_nodes_at_most(cluster, is_transaction):
-    async with await cluster.form(3) as client:
+    async with OrbitClient(await cluster.form(3)) as client:
         # A transaction that starts slowly and finds its actor newly activated counts as having lost a node already.
         await call(client, 0, "home")
         if is_transaction:
@@ -228,7 +204,7 @@ async def test_a_call_crashes_two_nodes_at_most(cluster, is_transaction):
 
 async def test_a_transaction_that_crashes_in_its_first_half_second_ends_three_nodes_at_most(cluster):
     # A retry that begins so early is not watched. It runs only if it is delayed until the actor has a node again.
-    async with await cluster.form(3) as client:
+    async with OrbitClient(await cluster.form(3)) as client:
         await call(client, 0, "home")
         with pytest.raises(InvocationFailed, match="not tried again"):
             await cluster.result(client.transact(call, client, 0, "crash", timeout=200))
@@ -236,11 +212,11 @@ async def test_a_transaction_that_crashes_in_its_first_half_second_ends_three_no
 
 
 async def test_a_scheduled_call_that_crashes_is_parked_and_the_one_beside_it_goes_on(cluster):
-    async with await cluster.form(1) as client:
+    async with OrbitClient(await cluster.form(1)) as client:
         await call(client, "innocent", "plan", "wait")
         await call(client, "guilty", "plan", "crash")
     await cluster.until(lambda: len(cluster.exits) == 3)
-    async with OrbitClient(cluster.url()) as client:
+    async with OrbitClient(cluster.nodes["n0"].url) as client:
         [problem] = await cluster.until(lambda: call(client, "guilty", "parked"))
         assert "has blocked or ended node (default:n0)" in problem
         assert len(cluster.runs("crash")) == 3
@@ -251,34 +227,34 @@ async def test_a_scheduled_call_that_crashes_is_parked_and_the_one_beside_it_goe
 
 
 async def test_a_call_that_merely_meets_two_kills_goes_on(cluster):
-    async with await cluster.form(3) as client:
+    async with OrbitClient(await cluster.form(3)) as client:
         sleeping = asyncio.ensure_future(call(client, 0, "sleep_twice"))
         for count in (1, 2):
             await cluster.until(lambda count=count: sleeping.done() or len(cluster.runs("sleep_twice")) == count)
             assert not sleeping.done(), sleeping.exception()
             home = cluster.runs("sleep_twice")[-1]
             await cluster.ask("raft", "status", node=home)  # so the method has begun to sleep
-            cluster.processes[home].kill()
+            await cluster.nodes[home].kill()
         await cluster.result(sleeping)
         assert await call(client, 0, "value") == 1
         assert len(cluster.runs("sleep_twice")) == 3
 
 
 async def test_a_blocked_shard_is_named_while_it_is_blocked_and_a_pause_is_no_stall(cluster):
-    async with await cluster.form(1, "--shards", 2, settings="stall_timeout = 1\nexit_on_stall = false") as client:
+    urls = await cluster.form(1, "--shards", 2, ORBIT_STALL_TIMEOUT="1s", ORBIT_EXIT_ON_STALL="false")
+    async with OrbitClient(urls) as client:
         shards = {(await call(client, key, "home"))[1]: key for key in range(16)}
         assert await call(client, shards[1], "pass_on", shards[0]) == ["n0", 0]
-        process = cluster.processes["n0"]
+        process = cluster.nodes["n0"]
         process.send_signal(signal.SIGSTOP)
         await asyncio.sleep(1.5)
         process.send_signal(signal.SIGCONT)
         blocked = [asyncio.ensure_future(call(client, shards[1], "block"))]
-        while "blocks the event loop" not in (line := await asyncio.to_thread(process.stderr.readline)):
-            assert line
+        line = (await until(lambda: re.search(".*blocks the event loop.*\n", process.log())))[0]
         assert f"Job.block (Job:{shards[1]}) blocks the event loop of n0/shard-1: {WHERE}" in line
         blocked.append(asyncio.ensure_future(call(client, shards[0], "block")))
         await cluster.until(lambda: len(cluster.runs("block")) == 2)
         await asyncio.sleep(2)
         cluster.go()
         await asyncio.gather(*blocked)
-        assert process.poll() is None
+        assert process.is_running

@@ -34,7 +34,7 @@ def now() -> float:
     return asyncio.get_running_loop().time()
 
 
-class Cluster:
+class EtcdNodes:
     def __init__(self) -> None:
         self.network = Network(asyncio.get_running_loop().call_later, Random(0), LEASE)
         self.etcd = self.network.etcd
@@ -63,8 +63,8 @@ class Cluster:
         return sum(one.value for one in samples if one.series.endswith(metric) and isinstance(one.value, int))
 
 
-async def running() -> Cluster:
-    cluster = Cluster()
+async def running() -> EtcdNodes:
+    cluster = EtcdNodes()
     for name in "abc":
         cluster.start(name)
     await asyncio.sleep(LEASE + 2)
@@ -84,7 +84,7 @@ async def test_activations_releases_and_renewals_write_nothing_to_etcd() -> None
 
 @virtual_time
 async def test_a_cold_start_waits_a_lease_and_so_spreads_actors_over_late_nodes() -> None:
-    cluster = Cluster()
+    cluster = EtcdNodes()
     first = cluster.start("a")
     homes = asyncio.create_task(cluster.homes())
     await asyncio.sleep(LEASE / 2)
@@ -208,7 +208,7 @@ async def test_two_nodes_that_do_not_reach_each_other_do_not_eject_each_other_by
 
 @virtual_time
 async def test_a_new_node_waits_for_the_longer_lease_of_a_node_that_it_has_never_seen() -> None:
-    cluster = Cluster()
+    cluster = EtcdNodes()
     cluster.network.lease_duration = 10 * LEASE
     old = cluster.start("b")
     cluster.network.lease_duration = LEASE
@@ -243,7 +243,7 @@ async def test_the_later_of_two_processes_keeps_their_id() -> None:
 
 @virtual_time
 async def test_of_two_nodes_that_keep_state_in_different_places_only_one_gets_a_lease() -> None:
-    cluster = Cluster()
+    cluster = EtcdNodes()
     first, second = cluster.start("a"), cluster.start("b")
     first.storage, second.storage = "raft 1", "raft 2"
     await asyncio.sleep(2 * LEASE)

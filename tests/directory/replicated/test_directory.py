@@ -52,7 +52,7 @@ LEASE = 15.0
 ROUND_TRIP = 0.01
 
 
-class Cluster:
+class SharedLog:
     """A log without Raft: all nodes that are not cut off apply all proposals in the same order."""
 
     def __init__(self) -> None:
@@ -88,7 +88,7 @@ class Cluster:
 class Log:
     """ReplicatedLog of one node."""
 
-    def __init__(self, cluster: Cluster, node_id: NodeId) -> None:
+    def __init__(self, cluster: SharedLog, node_id: NodeId) -> None:
         self.cluster = cluster
         self.node_id = node_id
         self.machine = DirectoryMachine()
@@ -157,7 +157,7 @@ class World:
     """The directories of a cluster, which are stopped at the end."""
 
     def __init__(self, stack: AsyncExitStack) -> None:
-        self.cluster = Cluster()
+        self.cluster = SharedLog()
         self._stack = stack
 
     async def add(self, node_id: NodeId = A, what: NodeInfo | None = None, **options: Any) -> ReplicatedDirectory:
@@ -720,6 +720,6 @@ async def test_a_node_that_only_asks_is_not_registered(world: World) -> None:
     ("option", "value"), [("lease_duration", 0.5), ("lease_duration", 3_601.0), ("tick_interval", 0.0), ("grace", 13.5)]
 )
 def test_a_wrong_setting_is_named(option: str, value: float) -> None:
-    log = Cluster().join(A)
+    log = SharedLog().join(A)
     with pytest.raises(ConfigurationError, match=f"{option}={value}"):
         ReplicatedDirectory(log, log.machine, **{option: value})  # type: ignore[arg-type]  # one option at a time

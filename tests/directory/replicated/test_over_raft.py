@@ -15,7 +15,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.clock import VirtualTimeLoop, run
+from orbit_lite.testing.clock import VirtualTimeLoop, run, virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 
 NAMES = tuple(NodeId(name) for name in "abc")
@@ -65,26 +65,24 @@ class Town:
             await node.stop()
 
 
-def test_actors_move_away_from_a_node_that_died() -> None:
-    async def scenario() -> None:
-        town = Town()
-        for name in NAMES:
-            await town.start(name)
-        await asyncio.sleep(5.0)
-        homes = {actor: await town.directories[NAMES[0]].resolve_addressable(actor) for actor in ACTORS}
-        for directory in town.directories.values():
-            await directory.refresh()
-            assert {actor: await directory.resolve_addressable(actor) for actor in ACTORS} == homes
-        victim = homes[ACTORS[0]]
-        await town.kill(victim)
-        await asyncio.sleep(2 * LEASE + 5.0)
-        survivor = next(iter(town.directories.values()))
-        assert victim not in survivor.machine.nodes
-        assert await survivor.resolve_addressable(ACTORS[0]) != victim
-        await town.stop()
-
+@virtual_time
+async def test_actors_move_away_from_a_node_that_died() -> None:
     random.seed(1)
-    run(scenario())
+    town = Town()
+    for name in NAMES:
+        await town.start(name)
+    await asyncio.sleep(5.0)
+    homes = {actor: await town.directories[NAMES[0]].resolve_addressable(actor) for actor in ACTORS}
+    for directory in town.directories.values():
+        await directory.refresh()
+        assert {actor: await directory.resolve_addressable(actor) for actor in ACTORS} == homes
+    victim = homes[ACTORS[0]]
+    await town.kill(victim)
+    await asyncio.sleep(2 * LEASE + 5.0)
+    survivor = next(iter(town.directories.values()))
+    assert victim not in survivor.machine.nodes
+    assert await survivor.resolve_addressable(ACTORS[0]) != victim
+    await town.stop()
 
 
 @pytest.mark.slow

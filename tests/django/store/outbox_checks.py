@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from pathlib import Path
 
@@ -30,6 +30,7 @@ from orbit_lite.testing import MemoryNode
 from store import tasks
 from store.checks import finished
 from store.interface import TaskResultDoesNotExist, signals, task
+from tests.helpers.nodes import in_thread
 from tests.helpers.waiting import block_until
 
 django.setup()
@@ -59,24 +60,8 @@ def started():
     signals.task_started.disconnect(receive)
 
 
-@contextmanager
 def running(make_node=lambda: MemoryNode(actors=[setup])):
-    is_up = threading.Event()
-    must_stop = threading.Event()
-
-    async def serve():
-        async with make_node():
-            is_up.set()
-            await asyncio.to_thread(must_stop.wait)
-
-    with ThreadPoolExecutor() as pool:
-        serving = pool.submit(asyncio.run, serve())
-        try:
-            block_until(lambda: is_up.is_set() or serving.done())
-            yield
-        finally:
-            must_stop.set()
-            serving.result()
+    return in_thread(make_node)
 
 
 def elsewhere(function):

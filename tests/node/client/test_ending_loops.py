@@ -7,8 +7,6 @@ import asyncio
 import gc
 import logging
 import ssl
-import subprocess
-import sys
 import threading
 import time
 from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
@@ -28,6 +26,7 @@ from orbit_lite.rpc import PoolConfig, TransportConfig
 from orbit_lite.services import GrpcHealthService, GrpcTransactionMessageSender, HealthClient
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageResponse, TransactionServiceBase
+from tests.helpers.programs import run_python
 from tests.node.client.bell import Bell
 
 pytestmark = pytest.mark.pypy
@@ -387,9 +386,7 @@ async def test_a_client_survives_a_loop_that_closes_without_our_cleanup(servers,
     """It has a process of its own, since the garbage collector complains of each abandoned task and socket."""
     find_helpers = f"import sys; sys.path.append({str(pytestconfig.rootpath)!r})"
     program = f"{find_helpers}; import runpy; runpy.run_path({__file__!r})['end_loops_unnoticed']({servers.port})"
-    command = sys.executable, "-P", "-c", program
-    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    await asyncio.to_thread(run_python, "-P", "-c", program)
 
 
 @pytest.mark.parametrize("turns", [2, None], ids=["dialling", "connected"])

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import subprocess
 import sys
 import threading
 import weakref
@@ -18,6 +17,7 @@ from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 from tests import needs
 from tests.helpers.bank import Funds
+from tests.helpers.programs import run_python
 from tests.helpers.waiting import until
 
 
@@ -170,8 +170,8 @@ def test_deadlines_hold_in_a_loop_with_another_clock():
 
 async def printed_by(program, *arguments):
     """Run a function of forking.py in a new process, and return the words that it prints."""
-    command = [sys.executable, "-W", "error::ResourceWarning", Path(__file__).with_name("forking.py"), program]
-    done = await asyncio.to_thread(subprocess.run, [*command, *arguments], capture_output=True, text=True, timeout=50)
+    command = ["-W", "error::ResourceWarning", Path(__file__).with_name("forking.py"), program]
+    done = await asyncio.to_thread(run_python, *command, *arguments, timeout=50)
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout.split()
 

@@ -1,8 +1,6 @@
 """A client that has found no node, or no cluster file, says what to do."""
 
 import asyncio
-import subprocess
-import sys
 
 import pytest
 
@@ -10,6 +8,7 @@ from orbit_lite import BlockingClient, OrbitClient, OrbitNode, actor
 from orbit_lite.errors import ConnectError
 from orbit_lite.node.client import surroundings
 from orbit_lite.rpc import Unauthenticated
+from tests.helpers.programs import running_python
 
 
 @actor("Echo")
@@ -61,13 +60,10 @@ def test_a_client_that_is_older_than_its_cluster_is_told_to_make_a_new_one(port,
     if place == "variable":
         monkeypatch.setenv("ORBIT_ENDPOINT", surroundings.DEFAULT)
     options = f"--no-config --json --new-cluster --data-dir data --http-port off -p {port * (place != 'elsewhere')}"
-    command = [sys.executable, "-m", "orbit_lite", "serve", *options.split()]
-    with BlockingClient() as early, subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as node:
-        try:
-            assert node.stdout.readline()
-            with pytest.raises(ConnectError if place == "elsewhere" else Unauthenticated, match="make a new client"):
-                early.outcome("order 7")
-            with BlockingClient() as new:
-                assert not new.outcome("order 7").is_committed
-        finally:
-            node.kill()
+    command = ["-m", "orbit_lite", "serve", *options.split()]
+    with BlockingClient() as early, running_python(*command, cwd=tmp_path) as node:
+        assert node.stdout.readline()
+        with pytest.raises(ConnectError if place == "elsewhere" else Unauthenticated, match="make a new client"):
+            early.outcome("order 7")
+        with BlockingClient() as new:
+            assert not new.outcome("order 7").is_committed

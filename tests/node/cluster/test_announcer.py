@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import socket
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Any, Protocol
 
@@ -22,6 +21,7 @@ from orbit_lite.node.admin.status.administration import Administration
 from orbit_lite.node.admin.status.reports import Announcement
 from orbit_lite.rpc import Channel, InvalidArgument
 from orbit_lite.services import AdminClient
+from tests.helpers.nodes import Cluster
 from tests.helpers.waiting import settle, until
 
 
@@ -56,16 +56,8 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 async def start() -> AsyncIterator[Start]:
     """Start a node that announces itself to `seeds`; it is stopped after the test."""
-    async with AsyncExitStack() as stack:
-
-        async def begin(key: str, *seeds: OrbitNode, **settings: Any) -> OrbitNode:
-            known = {seed.node_id: seed.url for seed in seeds}
-            usual: dict[str, Any] = {"port": 0, "announce_interval": 0.1, "lease_duration": 5.0, "seed_nodes": known}
-            node = OrbitNode(node_id=NodeId(key), drain_timeout=1.0, **usual | settings)
-            node.register(Tally)
-            return await stack.enter_async_context(node)
-
-        yield begin
+    async with Cluster(actors=[Tally], announce_interval=0.1, lease_duration=5.0, drain_timeout=1.0) as cluster:
+        yield cluster.start_beside
 
 
 def free_port() -> int:

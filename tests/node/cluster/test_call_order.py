@@ -8,6 +8,7 @@ import pytest
 from orbit_lite import OrbitNode, actor, read_only
 from orbit_lite.model import AddressableReference
 from tests.helpers.counter import Count
+from tests.helpers.nodes import database_settings
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -34,12 +35,9 @@ class Stateless:
 @pytest.fixture(params=["raft", "raft and postgres", "postgres", "etcd"])
 def settings(request, tmp_path):
     raft = {"data_dir": tmp_path / "node", "new_cluster": True}
-    if request.param == "raft":
-        return raft
-    url = request.getfixturevalue("database_url")
     if request.param == "raft and postgres":
-        return {**raft, "state": url}
-    return {"state": url, "directory": url if request.param == "postgres" else request.getfixturevalue("etcd_url")}
+        return {**raft, "state": request.getfixturevalue("database_url")}
+    return database_settings(request, request.param) or raft
 
 
 @pytest.fixture

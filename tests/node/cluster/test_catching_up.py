@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import pytest
 
@@ -18,19 +17,21 @@ from orbit_lite.errors import OrbitError, StateUnavailable
 from orbit_lite.node.cluster.database import PostgresStorage
 from orbit_lite.raft import RaftConfig
 from tests.helpers.bank import Funds
+from tests.helpers.nodes import Cluster
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 
 KEYS = [str(number) for number in range(20)]
 
+Start = Callable[..., Awaitable[OrbitNode]]
+may_copy = threading.Event()
+
 
 class Ballast:
     """A large state, whose copy lasts for as long as the test wants."""
 
-    def __init__(self, may_copy: threading.Event) -> None:
-        self.applied_index = 0
-        self._may_copy = may_copy
+    applied_index = 0
 
     def apply(self, index: int, data: bytes) -> bytes:
         self.applied_index = index
@@ -40,7 +41,7 @@ class Ballast:
         pass
 
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        self._may_copy.wait(60)
+        may_copy.wait(60)
         return self.applied_index, iter([b"gigabytes"])
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
@@ -64,37 +65,14 @@ class Greeter:
         return "hello"
 
 
-class Cluster:
-    """Nodes with a short log. The first one founds the cluster."""
-
-    def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
-        self.may_copy = threading.Event()
-        self._folder = folder
-        self._stack = stack
-        self._join: list[str] = []
-
-    async def start(self, name: str, **settings: Any) -> OrbitNode:
-        node = OrbitNode(
-            node_id=name,
-            port=0,
-            data_dir=self._folder / name,
-            join=self._join,
-            lease_duration=600.0,  # so that no lease ends by itself
-            machines={"ballast": Ballast(self.may_copy)},
-            consensus=RaftConfig(snapshot_trailing_entries=0),
-            **{"actors": [Account], **settings},
-        )
-        await self._stack.enter_async_context(node)
-        self._join = self._join or [node.url]
-        return node
-
-
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
-    async with AsyncExitStack() as stack:
-        cluster = Cluster(tmp_path, stack)
-        yield cluster
-        cluster.may_copy.set()
+async def start(tmp_path: Path) -> AsyncIterator[Start]:
+    """Start nodes with a short log, and with leases that never end by themselves. The first one founds the cluster."""
+    consensus = RaftConfig(snapshot_trailing_entries=0)
+    async with Cluster(tmp_path, actors=[Account], lease_duration=600.0, consensus=consensus) as cluster:
+        may_copy.clear()
+        yield lambda name, **settings: cluster.add(name, machines={"ballast": Ballast()}, **settings)
+        may_copy.set()
 
 
 async def drop_log(node: OrbitNode) -> None:
@@ -115,10 +93,10 @@ def hosts(node: OrbitNode, actor_type: str = "Account") -> set[str]:
     return {host.key for host in node.directory.hosts_of(actor_type)}
 
 
-async def test_a_node_that_joins_gets_no_actors_and_forwards_calls_until_it_has_the_state(cluster: Cluster) -> None:
-    one = await cluster.start("one")
+async def test_a_node_that_joins_gets_no_actors_and_forwards_calls_until_it_has_the_state(start: Start) -> None:
+    one = await start("one")
     await drop_log(one)
-    late = await cluster.start("late", actors=[Account, Greeter])
+    late = await start("late", actors=[Account, Greeter])
     greeting = asyncio.ensure_future(late.actor(Greeter, "only here").greet())
 
     assert await credit_all(late) == {1}
@@ -131,31 +109,31 @@ async def test_a_node_that_joins_gets_no_actors_and_forwards_calls_until_it_has_
     assert hosts(one) == {"one"}
     assert "does not have the cluster's state" in late.readiness().problems[0]
 
-    cluster.may_copy.set()
+    may_copy.set()
     assert await greeting == "hello"
     await until(lambda: late.readiness().is_ready and hosts(one) == {"one", "late"})
     assert await late.transact(transfer, late) == 15
 
 
-async def test_the_actors_of_a_killed_node_move_while_it_copies_after_a_quick_restart(cluster: Cluster) -> None:
-    one = await cluster.start("one")
-    late = await cluster.start("late")
+async def test_the_actors_of_a_killed_node_move_while_it_copies_after_a_quick_restart(start: Start) -> None:
+    one = await start("one")
+    late = await start("late")
     await one.wait_for_members(2)
     assert await credit_all(one) == {1}
     late.directory._registration.info = None  # as after a kill, it says no goodbye
     await late.stop()
     await drop_log(one)
 
-    await cluster.start("late")
+    await start("late")
     assert await credit_all(one) == {2}
     assert hosts(one) == {"one"}
 
 
 async def test_a_running_member_that_needs_a_copy_gives_up_its_actors(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one = await cluster.start("one")
-    late = await cluster.start("late", failover_timeout=4.0)  # its heartbeats go on
+    one = await start("one")
+    late = await start("late", failover_timeout=4.0)  # its heartbeats go on
     await one.wait_for_members(2)
     assert await credit_all(one) == {1}
 
@@ -169,21 +147,21 @@ async def test_a_running_member_that_needs_a_copy_gives_up_its_actors(
     assert await credit_all(one) == {2}
     assert await credit_all(late) == {3}
     assert hosts(one) == {"one"}
-    cluster.may_copy.set()
+    may_copy.set()
     await until(lambda: hosts(one) == {"one", "late"})
 
 
 async def test_a_node_gets_no_durable_actors_until_it_has_reached_its_database(
-    cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch
+    start: Start, database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(_: PostgresStorage) -> None:
         raise StateUnavailable("the database is out of reach")
 
-    one = await cluster.start("one", state=database_url)
+    one = await start("one", state=database_url)
     assert await one.actor(Account, "first").credit(1) == 1
     with monkeypatch.context() as patch:
         patch.setattr(PostgresStorage, "_check_schema", fail)
-        await cluster.start("late", state=database_url, actors=[Account, Greeter])
+        await start("late", state=database_url, actors=[Account, Greeter])
         await one.wait_for_members(2)
         assert await credit_all(one) == {1}
         assert await one.actor(Greeter, "").greet() == "hello"
@@ -192,30 +170,30 @@ async def test_a_node_gets_no_durable_actors_until_it_has_reached_its_database(
 
 
 async def test_calls_wait_while_no_host_has_reached_its_database(
-    cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch
+    start: Start, database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(_: PostgresStorage) -> None:
         raise StateUnavailable("the database is out of reach")
 
     with monkeypatch.context() as patch:
         patch.setattr(PostgresStorage, "_check_schema", fail)
-        one = await cluster.start("one", state=database_url)
+        one = await start("one", state=database_url)
         credit = asyncio.ensure_future(one.actor(Account, "first").credit(1))
         await until(lambda: "has not reached their state" in (one.directory.awaited("Account") or ""))
     assert await credit == 1
 
 
-async def test_with_a_directory_a_node_that_copies_gets_no_actors_and_forwards_calls(cluster: Cluster, database_url):
+async def test_with_a_directory_a_node_that_copies_gets_no_actors_and_forwards_calls(start: Start, database_url):
     settings = {"directory": database_url, "failover_timeout": 4}
-    one = await cluster.start("one", **settings)
+    one = await start("one", **settings)
     await until(lambda: one.readiness().is_ready)
     await drop_log(one)
-    late = await cluster.start("late", **settings)
+    late = await start("late", **settings)
 
     assert await credit_all(late) == {1}
     assert await credit_all(one) == {2}
     assert hosts(one) == {"one"}
 
-    cluster.may_copy.set()
+    may_copy.set()
     await until(lambda: hosts(one) == {"one", "late"})
     assert await credit_all(late) == {3}

@@ -21,40 +21,30 @@ from orbit_lite.rpc import Channel, TransportConfig
 from orbit_lite.services import AdminClient, RaftAdminClient, RaftReport, ServingStatus
 from orbit_proto.orbit import lite
 from tests.helpers.machines import Ledger
+from tests.helpers.nodes import Cluster, ready
 from tests.helpers.waiting import until
 
 
-class Cluster:
+class Ledgers(Cluster):
+    """The founders n1 to n3, and any node that joins them. Each has a `Ledger`."""
+
     def __init__(self, folder: Path, reserve_port: Callable[[], int]) -> None:
-        self.folder = folder
-        self.ports = {NodeId(f"n{number}"): reserve_port() for number in range(1, 5)}
-        self.nodes: dict[NodeId, OrbitNode] = {}
-        self.ledgers: dict[NodeId, Ledger] = {}
+        super().__init__(folder, bind="127.0.0.1", raft=True)
+        self.ports = {f"n{number}": reserve_port() for number in (1, 2, 3)}
+        self.ledgers: dict[str, Ledger] = {}
 
-    def address(self, name: NodeId) -> str:
-        return f"http://127.0.0.1:{self.ports[name]}"
-
-    async def start(self, name: NodeId, *, join: bool = False) -> OrbitNode:
-        founders = list(self.ports)[:3]
+    def make(self, name: str, **settings: Any) -> OrbitNode:
         self.ledgers[name] = Ledger()
-        node = self.nodes[name] = OrbitNode(
-            NodeConfig(
-                node_id=name,
-                bind="127.0.0.1",
-                port=self.ports[name],
-                seed_nodes={other: self.address(other) for other in founders if other != name},
-                data_dir=self.folder / name.key,
-                raft=True,
-                join=[self.address(founders[0])] if join else (),
-            ),
-            machines={"data": self.ledgers[name]},
-        )
-        await node.start()
-        return node
+        return super().make(name, machines={"data": self.ledgers[name]}, **settings)
 
-    async def report(self, name: NodeId) -> RaftReport:
-        async with Channel("127.0.0.1", self.ports[name]) as channel:
-            return await RaftAdminClient(channel).status()
+    async def join(self, name: str) -> OrbitNode:
+        seeds = {node.node_id: node.url for node in self.nodes.values()}
+        return await self.add(name, seed_nodes=seeds)
+
+
+async def report_of(node: OrbitNode) -> RaftReport:
+    async with Channel("127.0.0.1", node.port) as channel:
+        return await RaftAdminClient(channel).status()
 
 
 async def until_member(node: OrbitNode) -> None:
@@ -64,31 +54,31 @@ async def until_member(node: OrbitNode) -> None:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, reserve_port: Callable[[], int]) -> AsyncIterator[Cluster]:
-    found = Cluster(tmp_path, reserve_port)
-    await asyncio.gather(*(found.start(name) for name in list(found.ports)[:3]))
-    yield found
-    await asyncio.gather(*(node.stop() for node in found.nodes.values()))
+async def cluster(tmp_path: Path, reserve_port: Callable[[], int]) -> AsyncIterator[Ledgers]:
+    async with Ledgers(tmp_path, reserve_port) as cluster:
+        await asyncio.gather(*(cluster.start_among(name, cluster.ports) for name in cluster.ports))
+        yield cluster
+        await cluster.stop_together()
 
 
 @pytest.mark.slow
-async def test_three_nodes_replicate_and_know_each_other(cluster: Cluster) -> None:
+async def test_three_nodes_replicate_and_know_each_other(cluster: Ledgers) -> None:
     nodes = list(cluster.nodes.values())
     for number, node in enumerate(nodes, 1):
         assert await node.consensus.propose("data", b"x") == b"%d" % number
     for node in nodes:
         for other in nodes:
             assert await node.directory.resolve_node(other.node_id) == other.url
-    report = await cluster.report(nodes[0].node_id)
+    report = await report_of(nodes[0])
     assert report.leader == nodes[0].consensus.get_leader()
-    assert {member.node_id for member in report.members} == set(cluster.nodes)
+    assert {member.node_id for member in report.members} == {node.node_id for node in nodes}
     assert all(member.voter for member in report.members)
     assert not report.failure
     assert report.applied >= 3
 
 
 @pytest.mark.slow
-async def test_a_node_lists_the_members_that_the_cluster_has_agreed_on_and_no_others(cluster: Cluster) -> None:
+async def test_a_node_lists_the_members_that_the_cluster_has_agreed_on_and_no_others(cluster: Ledgers) -> None:
     first, second, third = cluster.nodes.values()
     await first.wait_for_members(3)
     async with OrbitNode(port=0, seed_nodes={first.node_id: first.url}) as caller:
@@ -105,7 +95,7 @@ async def test_a_node_lists_the_members_that_the_cluster_has_agreed_on_and_no_ot
 
 
 @pytest.mark.slow
-async def test_a_node_that_hosts_actors_is_no_member_without_consensus(cluster: Cluster) -> None:
+async def test_a_node_that_hosts_actors_is_no_member_without_consensus(cluster: Ledgers) -> None:
     first = next(iter(cluster.nodes.values()))
     stranger = OrbitNode(port=0, seed_nodes={first.node_id: first.url})
     stranger.register(actor("Lodger")(type("Lodger", (), {})))
@@ -115,72 +105,69 @@ async def test_a_node_that_hosts_actors_is_no_member_without_consensus(cluster: 
 
 
 @pytest.mark.slow
-async def test_operators_transfer_snapshot_and_remove(cluster: Cluster) -> None:
+async def test_operators_transfer_snapshot_and_remove(cluster: Ledgers) -> None:
     first = next(iter(cluster.nodes.values()))
     await first.consensus.propose("data", b"x")
     leader = first.consensus.get_leader()
     assert leader is not None
-    other = next(name for name in cluster.nodes if name != leader)
-    async with Channel("127.0.0.1", cluster.ports[other]) as channel:
+    other = next(NodeId(name) for name in cluster.nodes if name != leader.key)
+    async with Channel("127.0.0.1", cluster.ports[other.key]) as channel:
         with pytest.raises(NotLeader) as refused:
             await RaftAdminClient(channel).transfer()
         assert refused.value.leader == leader
     newcomer = NodeId("n4")
-    await cluster.start(newcomer, join=True)
-    async with Channel("127.0.0.1", cluster.ports[leader]) as channel:
+    await cluster.join(newcomer.key)
+    async with Channel("127.0.0.1", cluster.ports[leader.key]) as channel:
         client = RaftAdminClient(channel)
         index, size = await client.snapshot()
         assert index > 1
         assert size > 0
-        await until_member(cluster.nodes[newcomer])
-        await cluster.nodes[newcomer].consensus.read()
-        assert cluster.ledgers[newcomer].lines == [b"x"]
+        await until_member(cluster.nodes[newcomer.key])
+        await cluster.nodes[newcomer.key].consensus.read()
+        assert cluster.ledgers[newcomer.key].lines == [b"x"]
         await client.promote(newcomer)
         report = await client.status()
         assert newcomer in {member.node_id for member in report.members if member.voter}
         await client.remove(newcomer)
         assert await client.transfer(other) == other
-    assert (await cluster.report(other)).role == "leader"
+    assert (await report_of(cluster.nodes[other.key])).role == "leader"
 
 
-async def ready(node: OrbitNode, *, problem: str = "") -> None:
-    """Wait until the node is ready, or has this problem."""
-    await until(
-        lambda: any(problem in text for text in node.readiness().problems) if problem else node.readiness().is_ready
-    )
+async def until_problem(node: OrbitNode, problem: str) -> None:
+    await until(lambda: any(problem in text for text in node.readiness().problems))
 
 
 @pytest.mark.slow
-async def test_health_follows_what_a_node_can_really_do(cluster: Cluster) -> None:
+async def test_health_follows_what_a_node_can_really_do(cluster: Ledgers) -> None:
     first, second, third = cluster.nodes.values()
     for node in (first, second, third):
         await ready(node)
         assert node.health.get("") is ServingStatus.SERVING
-    newcomer = await cluster.start(NodeId("n4"), join=True)
+    newcomer = await cluster.join("n4")
     await ready(newcomer)
     await until_member(newcomer)
     leader = first.consensus.get_leader()
     assert leader is not None
-    await cluster.nodes[leader].consensus.remove_node(newcomer.node_id)
-    await ready(newcomer, problem="removed")
+    await cluster.nodes[leader.key].consensus.remove_node(newcomer.node_id)
+    await until_problem(newcomer, "removed")
     await asyncio.gather(second.stop(), third.stop())
-    await ready(first, problem="no node leads")
+    await until_problem(first, "no node leads")
     assert first.health.get("") is ServingStatus.NOT_SERVING
     assert first.health.get(LIVENESS) is ServingStatus.SERVING
     first.consensus.fail(OSError("no space left on device"))
-    await ready(first, problem="no space left on device")
+    await until_problem(first, "no space left on device")
     assert first.health.get(LIVENESS) is ServingStatus.NOT_SERVING
 
 
 @pytest.mark.slow
-async def test_a_leader_that_stops_hands_the_leadership_over(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_leader_that_stops_hands_the_leadership_over(cluster: Ledgers, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite.node.cluster.consensus._HAND_OVER", 30.0)
     first = next(iter(cluster.nodes.values()))
     await first.consensus.propose("data", b"x")
     before = first.consensus.get_leader()
     assert before is not None
-    await cluster.nodes[before].stop()
-    leaders = [node for name, node in cluster.nodes.items() if name != before and node.consensus.is_leader()]
+    await cluster.nodes[before.key].stop()
+    leaders = [node for name, node in cluster.nodes.items() if name != before.key and node.consensus.is_leader()]
     assert len(leaders) == 1
 
 
@@ -197,7 +184,7 @@ async def test_a_leader_that_stops_ends_its_work_before_it_hands_over(cluster, m
     monkeypatch.setattr("orbit_lite.raft.observers._CLEANUP_BEFORE_HAND_OVER", 30.0)
     first = next(iter(cluster.nodes.values()))
     await first.consensus.propose("data", b"x")
-    leader, has_begun, still_leads = cluster.nodes[first.consensus.get_leader()], asyncio.Event(), []
+    leader, has_begun, still_leads = cluster.nodes[first.consensus.get_leader().key], asyncio.Event(), []
     working = asyncio.create_task(leader.consensus.while_leading(work))
     await has_begun.wait()
 
@@ -208,14 +195,14 @@ async def test_a_leader_that_stops_ends_its_work_before_it_hands_over(cluster, m
 
 
 @pytest.mark.slow
-async def test_a_node_goes_on_from_its_store(cluster: Cluster) -> None:
+async def test_a_node_goes_on_from_its_store(cluster: Ledgers) -> None:
     nodes = list(cluster.nodes.values())
     await nodes[0].consensus.propose("data", b"before")
     await nodes[0].stop()
     assert await nodes[1].consensus.propose("data", b"meanwhile", timeout=30) == b"2"
-    back = await cluster.start(nodes[0].node_id)
+    back = await cluster.start_among(nodes[0].node_id.key, cluster.ports)
     await back.consensus.read()
-    assert cluster.ledgers[back.node_id].lines == [b"before", b"meanwhile"]
+    assert cluster.ledgers[back.node_id.key].lines == [b"before", b"meanwhile"]
 
 
 async def test_a_node_without_what_consensus_needs_says_so(tmp_path: Path) -> None:
@@ -295,9 +282,9 @@ async def test_a_node_that_is_still_joining_gives_older_members_no_new_command(t
 
 
 @pytest.mark.slow
-async def test_a_node_that_has_lost_its_lease_says_so_and_gives_calls_back(cluster: Cluster) -> None:
+async def test_a_node_that_has_lost_its_lease_says_so_and_gives_calls_back(cluster: Ledgers) -> None:
     alone, *others = cluster.nodes.values()
-    async with Channel("127.0.0.1", cluster.ports[alone.node_id]) as channel:
+    async with Channel("127.0.0.1", cluster.ports[alone.node_id.key]) as channel:
 
         async def is_cut_off() -> bool:
             return (await lite.ShardsStub(channel).describe(lite.DescribeShardRequest())).is_cut_off
@@ -309,6 +296,6 @@ async def test_a_node_that_has_lost_its_lease_says_so_and_gives_calls_back(clust
         with pytest.raises(LeaseExpired) as refused:
             await lite.ActorsStub(channel).invoke(call, timeout=3600)
         assert refused.value.executed is Executed.NO
-        await asyncio.gather(*(cluster.start(node.node_id) for node in others))
+        await asyncio.gather(*(cluster.start_among(node.node_id.key, cluster.ports) for node in others))
         while await is_cut_off():  # noqa: ASYNC110
             await asyncio.sleep(0.05)

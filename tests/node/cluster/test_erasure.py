@@ -7,7 +7,6 @@ import json
 import os
 import random
 import threading
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,6 +16,7 @@ import pytest
 from orbit_lite import DurableDict, OrbitNode, actor
 from orbit_lite.cli.main import main
 from orbit_lite.errors import InvocationFailed
+from tests.helpers.nodes import Cluster
 from tests.helpers.waiting import until
 
 SECRET = "Erika-Mustermann"
@@ -151,11 +151,8 @@ async def test_the_command_erases_on_all_members_and_names_one_that_is_down(node
         assert await asyncio.to_thread(main, ["raft", "snapshot", "-e", node.url, "--json"]) == 0
         return json.loads(capsys.readouterr().out)["not_erased"]
 
-    async with AsyncExitStack() as stack:
-        others = [
-            await stack.enter_async_context(OrbitNode(data_dir=tmp_path / name, port=0, join=[node.url], node_id=name))
-            for name in "bc"
-        ]
+    async with Cluster(tmp_path, join=[node.url]) as cluster:
+        others = [await cluster.start(name) for name in "bc"]
         await until(lambda: len(node.consensus.core.configuration.voters) >= 3)
         await node.actor(Customer, "a").rename(SECRET)
         await node.actor(Customer, "a").close()

@@ -10,7 +10,6 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -35,8 +34,9 @@ from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+from tests.helpers.nodes import Cluster, ready
 from tests.helpers.waiting import until
-from tests.node.cluster.witnesses import Witness, homes, no_cold_start, ready
+from tests.node.cluster.witnesses import Witness, homes, no_cold_start
 
 __all__ = ["no_cold_start"]  # fixtures
 
@@ -46,23 +46,22 @@ pytestmark = [pytest.mark.slow, pytest.mark.repeated(by="interop")]
 SHORT = {"lease_duration": 6, "announce_interval": 1}
 
 
-class Cluster:
-    def __init__(self, etcd: LocalEtcd, stack: AsyncExitStack) -> None:
-        self.etcd = etcd
-        self._stack = stack
-
-    async def start(self, name: str, **settings: Any) -> OrbitNode:
-        usual = {"directory": self.etcd.url, "actors": [Witness]}
-        settings = {"port": 0, **usual, **settings}
-        return await self._stack.enter_async_context(OrbitNode(node_id=name, **settings))
+def cluster_on(etcd: LocalEtcd) -> Cluster:
+    return Cluster(directory=etcd.url, actors=[Witness])
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
+async def server(tmp_path: Path) -> AsyncIterator[LocalEtcd]:
     if find_etcd() is None:
         pytest.skip("etcd is not installed")
-    async with LocalEtcd(tmp_path / "etcd", election_timeout=0.1) as etcd, AsyncExitStack() as stack:
-        yield Cluster(etcd, stack)
+    async with LocalEtcd(tmp_path / "etcd", election_timeout=0.1) as server:
+        yield server
+
+
+@pytest.fixture
+async def cluster(server: LocalEtcd) -> AsyncIterator[Cluster]:
+    async with cluster_on(server) as cluster:
+        yield cluster
 
 
 def test_the_password_of_etcd_is_never_shown() -> None:
@@ -99,7 +98,9 @@ async def test_a_bank_on_raft_changes_to_etcd_and_postgresql_with_its_money(
         assert await node.actor(Account, "alice").balance() == 100
 
 
-async def test_a_paused_node_keeps_its_lease_until_another_registers(cluster: Cluster, database_url: str) -> None:
+async def test_a_paused_node_keeps_its_lease_until_another_registers(
+    cluster: Cluster, server: LocalEtcd, database_url: str
+) -> None:
     pauses = []
 
     @actor("Debugged")
@@ -113,7 +114,7 @@ async def test_a_paused_node_keeps_its_lease_until_another_registers(cluster: Cl
             await self.context.step("pause", self.pause)
 
     async def register() -> None:
-        async with Etcd(cluster.etcd.url) as etcd:
+        async with Etcd(server.url) as etcd:
             await etcd.put("/orbit-lite/default/members/default:b", "")
 
     node = await cluster.start("a", state=database_url, actors=[Debugged], failover_timeout=4)
@@ -128,14 +129,14 @@ async def test_a_paused_node_keeps_its_lease_until_another_registers(cluster: Cl
 @pytest.mark.quick
 @pytest.mark.gate
 async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
-    cluster: Cluster, authority: Any, database_url: str
+    cluster: Cluster, server: LocalEtcd, authority: Any, database_url: str
 ) -> None:
     async def start(name: str) -> OrbitNode:
         issued = authority.issue(f"orbit://default/{name}?roles=node")
         security = SecurityConfig(certificate=issued.certificate, key=issued.key, roots=issued.roots)
         return await cluster.start(name, state=database_url, actors=[Account], security=security)
 
-    async with await start("a") as a, await start("b") as b, Etcd(cluster.etcd.url) as etcd:
+    async with await start("a") as a, await start("b") as b, Etcd(server.url) as etcd:
         issued = authority.issue("orbit://default/mallory?roles=client+operator")
         files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
         async with Channel.from_url(a.url, ssl=ClusterCredentials(files, "default")) as client:
@@ -156,34 +157,38 @@ async def test_the_bank_runs_on_etcd_and_postgresql_with_own_certificates(
 
 
 @pytest.mark.crash
-async def test_activations_write_nothing_and_outlast_a_compaction_and_a_restart_of_etcd(cluster: Cluster) -> None:
+async def test_activations_write_nothing_and_outlast_a_compaction_and_a_restart_of_etcd(
+    cluster: Cluster, server: LocalEtcd
+) -> None:
     a, b = [await cluster.start(name) for name in "ab"]
     await a.wait_for_members(2)
     await ready(a, b)
-    async with Etcd(cluster.etcd.url) as etcd:
+    async with Etcd(server.url) as etcd:
         revision = await etcd.put("other", "")
         before = await homes(a)
         assert await etcd.put("other", "") == revision + 1
         await etcd.compact(revision + 1)
-    await cluster.etcd.kill(0)
-    await cluster.etcd.start(0)
+    await server.kill(0)
+    await server.start(0)
     assert await homes(await cluster.start("c")) == before
 
 
 @pytest.mark.crash
 @pytest.mark.parametrize("is_restored", [False, True])
-async def test_epochs_grow_although_etcd_loses_its_data(cluster: Cluster, tmp_path: Path, is_restored: bool) -> None:
+async def test_epochs_grow_although_etcd_loses_its_data(
+    cluster: Cluster, server: LocalEtcd, tmp_path: Path, is_restored: bool
+) -> None:
     a, data = await cluster.start("a", **SHORT), tmp_path / "etcd/etcd-0"
     await ready(a)
     shutil.copytree(data, tmp_path / "backup")
     b = await cluster.start("b", **SHORT)
     await a.wait_for_members(2)
     before = await homes(a)
-    await cluster.etcd.kill(0)
+    await server.kill(0)
     shutil.rmtree(data)
     if is_restored:
         (tmp_path / "backup").rename(data)
-    await cluster.etcd.start(0)
+    await server.start(0)
     await until(lambda: not b.actors.count())
     await ready(a, b)
     after = await homes(b)
@@ -192,7 +197,9 @@ async def test_epochs_grow_although_etcd_loses_its_data(cluster: Cluster, tmp_pa
 
 
 @pytest.mark.crash
-async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster: Cluster, tmp_path: Path) -> None:
+async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(
+    cluster: Cluster, server: LocalEtcd, tmp_path: Path
+) -> None:
     async def start(name: str, **settings: Any) -> OrbitNode:
         return await cluster.start(name, data_dir=tmp_path / name, actors=[Account], **SHORT, **settings)
 
@@ -206,7 +213,7 @@ async def test_a_raft_group_moves_to_etcd_and_never_uses_two_directories(cluster
     assert await b.actor(Account, "alice").balance() == 5
     await a.consensus.remove_node(b.node_id)
     await until(lambda: a.directory.hosts_of("Account") == (a.node_id,))
-    with pytest.raises(ConfigurationError, match=f"add --directory {cluster.etcd.url}"):
+    with pytest.raises(ConfigurationError, match=f"add --directory {server.url}"):
         await (await start("c", join=[a.url], directory=None)).serve_forever()
     with pytest.raises(ConfigurationError, match="keeps the state of actors in raft"):
         await (await start("founded-apart")).serve_forever()
@@ -231,7 +238,7 @@ async def test_a_node_cannot_speak_for_another(cluster: Cluster, authority: Any)
 
 
 async def test_nodes_on_another_etcd_get_the_database_only_after_the_first_ones_have_stopped(
-    cluster: Cluster, database_url: str, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, server: LocalEtcd, database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from orbit_lite.actors.store.postgres.database import Database
 
@@ -239,7 +246,7 @@ async def test_nodes_on_another_etcd_get_the_database_only_after_the_first_ones_
         return await cluster.start(name, directory=url, state=database_url, actors=[Account], lease_duration=90)
 
     monkeypatch.setattr("orbit_lite.node.cluster.database._RETRY", 0.02)
-    url, database = cluster.etcd.url, Database(Address.parse(database_url, {}), "default")
+    url, database = server.url, Database(Address.parse(database_url, {}), "default")
     try:
         async with await start("a", url) as a:
             await a.actor(Account, "alice").credit(5)
@@ -310,14 +317,14 @@ async def test_nodes_on_a_protected_etcd_outlast_a_new_password_and_a_restart(
             words = ["etcdctl", "--endpoints", *etcd.endpoints, "--user=root:r", *command.split()]
             subprocess.run(words, input=b"new\n", check=True, capture_output=True)
 
-    async with etcd, AsyncExitStack() as stack:
+    async with etcd, cluster_on(etcd) as cluster:
         control("role add orbit", "role grant-permission orbit --prefix readwrite /orbit-lite/", "user add orbit:old")
         control("user grant-role orbit orbit", "user add root:r", "user grant-role root root", "auth enable")
         password.write_text("old")
         monkeypatch.setenv("ETCD_USERNAME", "orbit")
         monkeypatch.setenv("ETCD_PASSWORD_FILE", str(password))
         url = f"{etcd.tls_url}?cacert={files.roots}&cert={files.certificate}&key={files.key}"
-        start = partial(Cluster(etcd, stack).start, directory=url, lease_duration=30)
+        start = partial(cluster.start, directory=url, lease_duration=30)
         a = await start("a")
         before = await homes(a)
         control("user passwd orbit --interactive=false")
@@ -347,9 +354,9 @@ async def test_a_full_etcd_shows_in_readiness_and_metrics_until_it_has_room_agai
     async with (
         LocalEtcd(tmp_path, election_timeout=0.1, options=["--quota-backend-bytes=1000000"]) as server,
         Etcd(server.url) as etcd,
-        AsyncExitStack() as stack,
+        cluster_on(server) as cluster,
     ):
-        senior, junior, leaving = [await Cluster(server, stack).start(name, **SHORT) for name in "abc"]
+        senior, junior, leaving = [await cluster.start(name, **SHORT) for name in "abc"]
         await ready(senior, junior, leaving)
         await until(lambda: leaving.directory.partitions.tables)
         with pytest.raises(OrbitError, match=r"space exceeded.*alarm disarm") as caught:

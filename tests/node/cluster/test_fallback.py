@@ -7,7 +7,7 @@ import os
 import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
@@ -20,6 +20,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.errors import OrbitError
 from orbit_lite.node.cluster import fallback
 from orbit_lite.raft import RaftConfig, StoreFailed
+from tests.helpers.nodes import Cluster, until_all_host
 from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]  # three nodes and their callers share one core
@@ -68,23 +69,13 @@ class Clerk:
 async def cluster(folder: Path, count: int = 3, **last: Any) -> AsyncIterator[list[OrbitNode]]:
     """Yield voters, the first of which leads. last: settings of the last one."""
     consensus = RaftConfig(election_timeout_min=1.0, election_timeout_max=1.5, heartbeat_interval=0.1)
-    nodes: list[OrbitNode] = []
-    async with AsyncExitStack() as stack:
-        for number in range(count):
-            node = OrbitNode(
-                node_id=f"n{number}",
-                port=0,
-                data_dir=folder / str(number),
-                secure=False,
-                failover_timeout=4.0,  # so that a busy machine costs no lease
-                consensus=consensus,
-                actors=[Purse, Clerk],
-                **({"join": [nodes[0].url]} if nodes else {"new_cluster": True}),
-                **(last if number == count - 1 else {}),
-            )
-            nodes.append(await stack.enter_async_context(node))
+    failover = 4.0  # so that a busy machine costs no lease
+    async with Cluster(
+        folder, actors=[Purse, Clerk], secure=False, failover_timeout=failover, consensus=consensus
+    ) as voters:
+        nodes = [await voters.add(f"n{number}", **(last if number == count - 1 else {})) for number in range(count)]
         await until(lambda: len(nodes[0].consensus.core.configuration.voters) == count)
-        await until(lambda: all(len(node.directory.hosts_of("Purse")) == count for node in nodes))
+        await until_all_host("Purse", *nodes)
         yield nodes
 
 

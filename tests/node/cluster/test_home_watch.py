@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.actors import ActorConfig, ActorContext, ActorRegistry, ActorSystem, actor
+from orbit_lite.actors import ActorConfig, ActorContext, actor
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.directory import PlacementUnavailable
@@ -33,8 +33,9 @@ from orbit_lite.model import (
 )
 from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.clock import VirtualTimeLoop, run
+from orbit_lite.testing.clock import VirtualTimeLoop, run, virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.systems import make_system
 
 NAMES = tuple(NodeId(name) for name in "abc")
 KEYS = tuple(f"k{number}" for number in range(6))
@@ -104,20 +105,11 @@ class Node:
         self.directory = ReplicatedDirectory(
             self.consensus, self._machine, lease_duration=LEASE, request_timeout=2.0, grace=GRACE
         )
-        registry = ActorRegistry()
-        registry.register(Tenant)
         config = ActorConfig(sweep_interval=3.0, invocation_timeout=20.0, max_addressables=town.limit)
         self._store = RecordsMachine()
         records = Journal(LoneLog(self._store), self._store, name=str(name), clock=int)
-        self.actors = ActorSystem(
-            name,
-            registry=registry,
-            invoker=self,
-            directory=self.directory,
-            records=records,
-            coordinators=self,
-            config=config,
-        )
+        ports = {"invoker": self, "directory": self.directory, "records": records, "coordinators": self}
+        self.actors = make_system(Tenant, node_id=name, config=config, **ports)
         self.homes = HomeWatch(self.directory, self.actors, self.forget)
 
     async def start(self, incarnation: int) -> None:
@@ -223,144 +215,129 @@ def test_all_nodes_call_the_actor_where_it_was_placed_and_give_its_home_back_whe
     run(scenario())
 
 
-def test_actors_of_a_dead_node_come_up_elsewhere_when_its_lease_is_over_and_not_before() -> None:
-    async def scenario() -> None:
-        async with Town() as town:
-            node = next(iter(town.nodes.values()))
-            key, home = KEYS[0], NodeId(str(await node.call(KEYS[0])))
-            await town.kill(home)
-            survivor = next(iter(town.nodes.values()))
-            began = asyncio.get_running_loop().time()
-            while True:
-                with contextlib.suppress(OrbitError):
-                    where = NodeId(str(await survivor.call(key)))
-                    break
-                await asyncio.sleep(0.1)
-            assert where != home
-            assert asyncio.get_running_loop().time() - began >= LEASE * 0.6
-            assert (survivor.name, home) in town.forgotten
-
+@virtual_time
+async def test_actors_of_a_dead_node_come_up_elsewhere_when_its_lease_is_over_and_not_before() -> None:
     random.seed(1)
-    run(scenario())
+    async with Town() as town:
+        node = next(iter(town.nodes.values()))
+        key, home = KEYS[0], NodeId(str(await node.call(KEYS[0])))
+        await town.kill(home)
+        survivor = next(iter(town.nodes.values()))
+        began = asyncio.get_running_loop().time()
+        while True:
+            with contextlib.suppress(OrbitError):
+                where = NodeId(str(await survivor.call(key)))
+                break
+            await asyncio.sleep(0.1)
+        assert where != home
+        assert asyncio.get_running_loop().time() - began >= LEASE * 0.6
+        assert (survivor.name, home) in town.forgotten
 
 
-def test_a_node_without_a_majority_ends_its_actors_before_others_may_run_them() -> None:
-    async def scenario() -> None:
-        async with Town() as town:
-            key = KEYS[0]
-            home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
-            alone = town.nodes[home]
-            town.network.isolate(home)
-            assert await alone.call(key) == home.key  # it has its lease yet
-            with pytest.raises(PlacementUnavailable) as unplaced:
-                await alone.call("new", timeout=10.0)
-            assert unplaced.value.executed is Executed.NO
-            running = asyncio.create_task(alone.call(key, 15.0))
-            with pytest.raises(LeaseExpired, match="may not run the actor any more") as cut:
-                await running
-            assert cut.value.executed is Executed.MAYBE
-            await asyncio.sleep(GRACE)
-            assert RECORD.put_away == [key]
-            with pytest.raises(LeaseExpired, match="may not run") as refused:
-                await alone.call(key, timeout=0.01)  # with more time it would wait for the actor's next home
-            assert refused.value.executed is Executed.NO
-            other = next(node for node in town.nodes.values() if node is not alone)
-            assert home in other.directory.machine.nodes  # the others have not yet given it up
-            await asyncio.sleep(2 * LEASE)
-            assert NodeId(str(await other.call(key))) != home
-            town.network.heal()
-            await asyncio.sleep(LEASE)
-            assert NodeId(str(await alone.call(key))) != home
-
+@virtual_time
+async def test_a_node_without_a_majority_ends_its_actors_before_others_may_run_them() -> None:
     random.seed(2)
-    run(scenario())
+    async with Town() as town:
+        key = KEYS[0]
+        home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
+        alone = town.nodes[home]
+        town.network.isolate(home)
+        assert await alone.call(key) == home.key  # it has its lease yet
+        with pytest.raises(PlacementUnavailable) as unplaced:
+            await alone.call("new", timeout=10.0)
+        assert unplaced.value.executed is Executed.NO
+        running = asyncio.create_task(alone.call(key, 15.0))
+        with pytest.raises(LeaseExpired, match="may not run the actor any more") as cut:
+            await running
+        assert cut.value.executed is Executed.MAYBE
+        await asyncio.sleep(GRACE)
+        assert RECORD.put_away == [key]
+        with pytest.raises(LeaseExpired, match="may not run") as refused:
+            await alone.call(key, timeout=0.01)  # with more time it would wait for the actor's next home
+        assert refused.value.executed is Executed.NO
+        other = next(node for node in town.nodes.values() if node is not alone)
+        assert home in other.directory.machine.nodes  # the others have not yet given it up
+        await asyncio.sleep(2 * LEASE)
+        assert NodeId(str(await other.call(key))) != home
+        town.network.heal()
+        await asyncio.sleep(LEASE)
+        assert NodeId(str(await alone.call(key))) != home
 
 
-def test_a_node_that_stood_still_answers_no_call_and_begins_none_in_its_old_life() -> None:
+@virtual_time
+async def test_a_node_that_stood_still_answers_no_call_and_begins_none_in_its_old_life() -> None:
     """As after SIGSTOP and SIGCONT: all missed timers fire at once, and other nodes may already run the actors."""
-
-    async def scenario() -> None:
-        async with Town() as town:
-            key = KEYS[0]
-            home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
-            node, epoch = town.nodes[home], RECORD.epochs[key]
-            running = asyncio.create_task(node.call(key, 0.5))
-            await asyncio.sleep(0.1)
-            waiting = asyncio.create_task(node.call(key))
-            await asyncio.sleep(0.1)
-            loop = asyncio.get_running_loop()
-            assert isinstance(loop, VirtualTimeLoop)
-            loop.jump(2 * LEASE)
-            with pytest.raises(LeaseExpired) as cut:
-                await running
-            assert cut.value.executed is Executed.MAYBE
-            await waiting  # it had not begun, so it follows the actor
-            assert RECORD.epochs[key] > epoch
-
     random.seed(5)
-    run(scenario())
+    async with Town() as town:
+        key = KEYS[0]
+        home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
+        node, epoch = town.nodes[home], RECORD.epochs[key]
+        running = asyncio.create_task(node.call(key, 0.5))
+        await asyncio.sleep(0.1)
+        waiting = asyncio.create_task(node.call(key))
+        await asyncio.sleep(0.1)
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, VirtualTimeLoop)
+        loop.jump(2 * LEASE)
+        with pytest.raises(LeaseExpired) as cut:
+            await running
+        assert cut.value.executed is Executed.MAYBE
+        await waiting  # it had not begun, so it follows the actor
+        assert RECORD.epochs[key] > epoch
 
 
-def test_full_nodes_put_idle_actors_away_for_those_that_find_no_home() -> None:
-    async def scenario() -> None:
-        async with Town(limit=2) as town:
-            node = town.nodes[NAMES[0]]
-            for number in range(12):
-                await node.call(f"guest {number}")
-            assert sum(len(node.actors.snapshot()) for node in town.nodes.values()) <= 6
-            assert len(RECORD.put_away) >= 6
-
+@virtual_time
+async def test_full_nodes_put_idle_actors_away_for_those_that_find_no_home() -> None:
     random.seed(6)
-    run(scenario())
+    async with Town(limit=2) as town:
+        node = town.nodes[NAMES[0]]
+        for number in range(12):
+            await node.call(f"guest {number}")
+        assert sum(len(node.actors.snapshot()) for node in town.nodes.values()) <= 6
+        assert len(RECORD.put_away) >= 6
 
 
-def test_a_hook_has_no_longer_than_the_lease() -> None:
-    async def scenario() -> None:
-        async with Town() as town:
-            key = KEYS[0]
-            home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
-            alone = town.nodes[home]
-            alone_hook = asyncio.Event()
-
-            async def never(self: Tenant) -> None:
-                alone_hook.set()
-                with self.noted():
-                    await asyncio.sleep(100.0)
-
-            original, Tenant.on_deactivate = Tenant.on_deactivate, never  # type: ignore[method-assign]
-            try:
-                town.network.isolate(home)
-                await alone_hook.wait()
-                await asyncio.sleep(GRACE + 0.2)
-                assert not alone.actors.snapshot()
-                assert key not in RECORD.running
-            finally:
-                Tenant.on_deactivate = original  # type: ignore[method-assign]
-
+@virtual_time
+async def test_a_hook_has_no_longer_than_the_lease() -> None:
     random.seed(3)
-    run(scenario())
+    async with Town() as town:
+        key = KEYS[0]
+        home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
+        alone = town.nodes[home]
+        alone_hook = asyncio.Event()
+
+        async def never(self: Tenant) -> None:
+            alone_hook.set()
+            with self.noted():
+                await asyncio.sleep(100.0)
+
+        original, Tenant.on_deactivate = Tenant.on_deactivate, never  # type: ignore[method-assign]
+        try:
+            town.network.isolate(home)
+            await alone_hook.wait()
+            await asyncio.sleep(GRACE + 0.2)
+            assert not alone.actors.snapshot()
+            assert key not in RECORD.running
+        finally:
+            Tenant.on_deactivate = original  # type: ignore[method-assign]
 
 
-def test_a_process_that_takes_the_nodes_name_ends_its_actors_at_once() -> None:
-    async def scenario() -> None:
-        async with Town() as town:
-            key = KEYS[0]
-            home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
-            node = town.nodes[home]
-            twin = ReplicatedDirectory(
-                node.consensus, node.directory.machine, lease_duration=LEASE, request_timeout=2.0
-            )
-            info = NodeInfo(home, "http://twin:1", 1, NodeCapabilities(("Tenant",)))
-            await twin.start(info, incarnation=99)
-            await asyncio.sleep(0.5)
-            assert not node.actors.snapshot()
-            assert not RECORD.put_away  # what it would have saved is out of date
-            with pytest.raises(LeaseExpired):
-                await node.call(key)
-            await twin.stop(timeout=0.1)
-
+@virtual_time
+async def test_a_process_that_takes_the_nodes_name_ends_its_actors_at_once() -> None:
     random.seed(4)
-    run(scenario())
+    async with Town() as town:
+        key = KEYS[0]
+        home = NodeId(str(await town.nodes[NAMES[0]].call(key)))
+        node = town.nodes[home]
+        twin = ReplicatedDirectory(node.consensus, node.directory.machine, lease_duration=LEASE, request_timeout=2.0)
+        info = NodeInfo(home, "http://twin:1", 1, NodeCapabilities(("Tenant",)))
+        await twin.start(info, incarnation=99)
+        await asyncio.sleep(0.5)
+        assert not node.actors.snapshot()
+        assert not RECORD.put_away  # what it would have saved is out of date
+        with pytest.raises(LeaseExpired):
+            await node.call(key)
+        await twin.stop(timeout=0.1)
 
 
 @pytest.mark.slow

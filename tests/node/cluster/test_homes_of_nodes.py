@@ -27,6 +27,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
 from orbit_lite.raft import RaftConfig
+from tests.helpers.nodes import Cluster
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.quick
@@ -62,59 +63,31 @@ class Lodger:
         return self.context.node_id.key
 
 
-class Cluster:
-    def __init__(self, folder: Path, lease: float, reserve_port: Callable[[], int]) -> None:
-        self.folder = folder
-        self.lease = lease
-        self.ports = {NodeId(f"n{number}"): reserve_port() for number in range(1, 4)}
-        self.nodes: dict[str, OrbitNode] = {}
-        self._dead: list[OrbitNode] = []
+async def kill(cluster: Cluster, name: str) -> None:
+    """Let the node fall silent at any point; its actors are lost with its memory."""
+    node = cluster.nodes.pop(name)
+    await node.consensus.stop()
+    if node.server is not None:
+        node.server.close()
+    for places in ACTIVE.values():
+        places[:] = [place for place in places if place != name]
 
-    async def start(self, name: NodeId) -> OrbitNode:
-        seeds = {other: f"http://127.0.0.1:{port}" for other, port in self.ports.items() if other != name}
-        node = self.nodes[name.key] = OrbitNode(
-            NodeConfig(
-                node_id=name,
-                port=self.ports[name],
-                seed_nodes=seeds,
-                data_dir=self.folder / name.key,
-                raft=True,
-                announce_interval=0.5,
-                lease_duration=self.lease,
-            )
-        )
-        node.register(Lodger)
-        await node.start()
-        return node
 
-    async def stop(self) -> None:
-        await asyncio.gather(*(node.stop() for node in (*self.nodes.values(), *self._dead)))
-
-    async def kill(self, name: str) -> None:
-        """Let the node fall silent at any point; its actors are lost with its memory."""
-        node = self.nodes.pop(name)
-        self._dead.append(node)
-        await node.consensus.stop()
-        if node.server is not None:
-            node.server.close()
-        for places in ACTIVE.values():
-            places[:] = [place for place in places if place != name]
-
-    async def where(self, key: str, *through: OrbitNode) -> str:
-        """Return the node where the actor answers, asked through each of these nodes, or through all."""
-        found = set()
-        for node in through or tuple(self.nodes.values()):
-            async with asyncio.timeout(20.0):
-                while True:
-                    try:
-                        found.add(await node.actor("Lodger", key).invoke("where", timeout=5.0))
-                        break
-                    except OrbitError as error:
-                        if error.executed is Executed.YES:
-                            raise
-                        await asyncio.sleep(0.1)
-        assert len(found) == 1, f"{key} lives on {found}"
-        return str(found.pop())
+async def where(cluster: Cluster, key: str, *through: OrbitNode) -> str:
+    """Return the node where the actor answers, asked through each of these nodes, or through all."""
+    found = set()
+    for node in through or tuple(cluster.nodes.values()):
+        async with asyncio.timeout(20.0):
+            while True:
+                try:
+                    found.add(await node.actor("Lodger", key).invoke("where", timeout=5.0))
+                    break
+                except OrbitError as error:
+                    if error.executed is Executed.YES:
+                        raise
+                    await asyncio.sleep(0.1)
+    assert len(found) == 1, f"{key} lives on {found}"
+    return str(found.pop())
 
 
 async def lodgers_of(name: str, cluster: Cluster) -> list[str]:
@@ -125,7 +98,7 @@ async def lodgers_of(name: str, cluster: Cluster) -> list[str]:
     keys: list[str] = []
     while True:  # a stall takes a node's lease, and its actors with it
         keys.append(f"k{len(keys)}")
-        await cluster.where(keys[-1])
+        await where(cluster, keys[-1])
         homes = {str(actor.key): entry.node_id.key for actor, entry in known.machine.actors.items()}
         here = [key for key in keys if homes.get(key) == name and ACTIVE[key] == [name]]
         if len(keys) >= len(KEYS) and here and directory.has_lease:
@@ -144,10 +117,11 @@ def lease() -> float:
 @pytest.fixture
 async def cluster(tmp_path: Path, lease: float, reserve_port: Callable[[], int]) -> AsyncIterator[Cluster]:
     ACTIVE.clear()
-    found = Cluster(tmp_path, lease, reserve_port)
-    await asyncio.gather(*(found.start(name) for name in found.ports))
-    yield found
-    await found.stop()
+    ports = {f"n{number}": reserve_port() for number in (1, 2, 3)}
+    async with Cluster(tmp_path, actors=[Lodger], raft=True, announce_interval=0.5, lease_duration=lease) as cluster:
+        await asyncio.gather(*(cluster.start_among(name, ports) for name in ports))
+        yield cluster
+        await cluster.stop_together()
 
 
 async def test_the_first_calls_after_a_cold_start_wait_for_the_cluster(cluster: Cluster) -> None:
@@ -176,7 +150,7 @@ async def test_the_first_call_of_a_single_node_is_answered_after_each_start(tmp_
 
 
 async def test_nodes_and_clients_find_an_actor_in_the_one_place_that_was_agreed_on(cluster: Cluster) -> None:
-    places = {key: await cluster.where(key) for key in KEYS}
+    places = {key: await where(cluster, key) for key in KEYS}
     assert set(places.values()) == {"n1", "n2", "n3"}
     async with OrbitClient([node.url for node in cluster.nodes.values()]) as client:
         for key, place in places.items():
@@ -186,7 +160,7 @@ async def test_nodes_and_clients_find_an_actor_in_the_one_place_that_was_agreed_
 
 async def test_a_node_that_stops_puts_its_actors_away_and_others_take_them_at_once(cluster: Cluster) -> None:
     """This includes the leader: the cluster must not trust it any more when it has closed its port."""
-    places = {key: await cluster.where(key) for key in KEYS}
+    places = {key: await where(cluster, key) for key in KEYS}
     leader = next(name for name, node in cluster.nodes.items() if node.consensus.is_leader())
     leaving = cluster.nodes.pop(leader)
     await leaving.drain(5.0)
@@ -195,7 +169,7 @@ async def test_a_node_that_stops_puts_its_actors_away_and_others_take_them_at_on
         await node.directory.refresh()
         assert {host.key for host in node.directory.hosts_of("Lodger")} == set(cluster.nodes)
     for key in KEYS:
-        place = await cluster.where(key)
+        place = await where(cluster, key)
         assert place == places[key] if places[key] != leader else place in cluster.nodes
     await leaving.stop()
 
@@ -204,7 +178,7 @@ async def test_a_node_that_stops_puts_its_actors_away_and_others_take_them_at_on
 @short_lease
 async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_over(cluster: Cluster) -> None:
     orphans = [AddressableReference.of("Lodger", key) for key in await lodgers_of("n3", cluster)]
-    await cluster.kill("n3")
+    await kill(cluster, "n3")
     survivor = cluster.nodes["n1"]
     assert isinstance(survivor.directory, ReplicatedDirectory)
     machine = survivor.directory.machine
@@ -212,7 +186,7 @@ async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_ov
         assert {machine.actors[orphan].node_id for orphan in orphans} == {NodeId("n3")}
         await asyncio.sleep(0.02)
     for orphan in orphans:
-        assert await cluster.where(str(orphan.key)) in ("n1", "n2")
+        assert await where(cluster, str(orphan.key)) in ("n1", "n2")
 
 
 @pytest.mark.slow
@@ -220,7 +194,7 @@ async def test_actors_of_a_node_that_died_come_up_elsewhere_once_its_lease_is_ov
 async def test_without_a_majority_no_actor_is_placed_and_running_ones_end_with_their_lease(cluster: Cluster) -> None:
     mine = (await lodgers_of("n1", cluster))[0]
     alone = cluster.nodes["n1"]
-    await asyncio.gather(cluster.kill("n2"), cluster.kill("n3"))
+    await asyncio.gather(kill(cluster, "n2"), kill(cluster, "n3"))
     assert isinstance(alone.directory, ReplicatedDirectory)
     with suppress(LeaseExpired):  # a busy machine may come too late
         assert await alone.actor("Lodger", mine).invoke("where") == "n1"

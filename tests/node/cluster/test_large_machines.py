@@ -20,9 +20,10 @@ from orbit_lite.node.backup.online import backup
 from orbit_lite.raft import Configuration, Member, RaftConfig, StoreCorrupt
 from orbit_lite.storage import import_snapshot
 from tests.helpers.bank import Account
+from tests.helpers.nodes import Cluster
 from tests.helpers.waiting import until
 
-N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
+N1, N2, N3 = "n1", "n2", "n3"
 
 
 class Lines:
@@ -80,37 +81,28 @@ def _checksum(data: bytes) -> bytes:
     return blake2b(data, digest_size=8).digest()
 
 
-class Cluster:
-    """Nodes by name, each with the file of its machine."""
+class LineKeepers(Cluster):
+    """Nodes with a short log, each with the file of its machine."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.nodes: dict[NodeId, OrbitNode] = {}
-        self.lines: dict[NodeId, Lines] = {}
+        super().__init__(folder, bind="127.0.0.1", raft=True, consensus=RaftConfig(snapshot_trailing_entries=0))
+        self.lines: dict[str, Lines] = {}
 
-    async def start(self, name: NodeId, **options: Any) -> OrbitNode:
-        folder = self.folder / name.key
-        folder.mkdir(exist_ok=True)
-        lines = self.lines[name] = Lines(folder / "lines.db")
-        options = {"consensus": RaftConfig(snapshot_trailing_entries=0), "raft": True, **options}
-        node = OrbitNode(node_id=name, bind="127.0.0.1", port=0, data_dir=folder, machines={"lines": lines}, **options)
-        self.nodes[name] = node
-        await node.start()
-        return node
+    def make(self, name: str, **settings: Any) -> OrbitNode:
+        (self.folder / name).mkdir(exist_ok=True)
+        self.lines[name] = Lines(self.folder / name / "lines.db")
+        return super().make(name, machines={"lines": self.lines[name]}, **settings)
 
-    async def join(self, name: NodeId, **options: Any) -> OrbitNode:
-        return await self.start(name, join=[self.nodes[N1].url], **options)
-
-    async def stop(self, name: NodeId) -> None:
+    async def stop(self, name: str) -> None:
         await self.nodes.pop(name).stop()
         self.lines.pop(name).close()
 
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> Any:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    await asyncio.gather(*map(cluster.stop, list(cluster.nodes)))
+    async with LineKeepers(tmp_path) as cluster:
+        yield cluster
+        await asyncio.gather(*map(cluster.stop, list(cluster.nodes)))
 
 
 async def write(node: OrbitNode, *lines: bytes) -> None:
@@ -119,13 +111,13 @@ async def write(node: OrbitNode, *lines: bytes) -> None:
 
 
 @pytest.mark.slow
-async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(cluster: Cluster) -> None:
+async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(cluster: LineKeepers) -> None:
     one = await cluster.start(N1, new_cluster=True)
     await write(one, b"first", bytes(1_000_000), b"x" * 1_000_000)
     await one.consensus.take_snapshot()
     await write(one, b"behind the snapshot")
     for name in (N2, N3):  # the log no longer has what came first
-        node = await cluster.join(name)
+        node = await cluster.add(name)
         await node.consensus.read()
         assert cluster.lines[name].all == cluster.lines[N1].all
         await node.consensus.take_snapshot()
@@ -134,7 +126,7 @@ async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(c
     for name, kind in ((N2, "deleted"), (N3, "damaged")):
         await cluster.stop(name)
         await write(one, kind.encode())
-        path = cluster.folder / name.key / "lines.db"
+        path = cluster.folder / name / "lines.db"
         if kind == "deleted":
             path.unlink()
         else:
@@ -147,7 +139,7 @@ async def test_a_node_gets_its_state_back_when_its_file_was_deleted_or_damaged(c
         assert cluster.lines[name].all == cluster.lines[N1].all
 
 
-async def test_a_cluster_that_is_founded_from_a_backup_has_the_state(cluster: Cluster) -> None:
+async def test_a_cluster_that_is_founded_from_a_backup_has_the_state(cluster: LineKeepers) -> None:
     one = await cluster.start(N1, new_cluster=True)
     await write(one, b"first")
     await one.consensus.take_snapshot()
@@ -157,18 +149,18 @@ async def test_a_cluster_that_is_founded_from_a_backup_has_the_state(cluster: Cl
     await write(one, b"behind the backup")
     await cluster.stop(N1)
 
-    (cluster.folder / N1.key / "lines.db").unlink()
+    (cluster.folder / N1 / "lines.db").unlink()
     one = await cluster.start(N1)
     with pytest.raises(StoreCorrupt, match="Restore a backup"):
         await one.consensus.read()
     await cluster.stop(N1)
 
     cluster.folder /= "new"
-    import_snapshot(file, cluster.folder / N1.key / "raft", configuration=Configuration("new", (Member(N1),)))
+    import_snapshot(file, cluster.folder / N1 / "raft", configuration=Configuration("new", (Member(NodeId(N1)),)))
     one = await cluster.start(N1, cluster_id="new")
     await one.consensus.read()
     assert [data for _, data in cluster.lines[N1].all] == [b"first", b"second"]
-    two = await cluster.join(N2, cluster_id="new")
+    two = await cluster.add(N2, cluster_id="new")
     await two.consensus.read()
     assert cluster.lines[N2].all == cluster.lines[N1].all
 
@@ -180,7 +172,7 @@ async def test_the_state_of_actors_is_in_the_backup_of_a_node_that_is_not_runnin
         assert await node.actor(Account, "alice").credit(5) == 10
     file = tmp_path / "backup"
     assert backup_store(tmp_path / "old", file, everything=False, as_json=True) == 0
-    import_snapshot(file, tmp_path / "new" / "raft", configuration=Configuration("new", (Member(N1),)))
+    import_snapshot(file, tmp_path / "new" / "raft", configuration=Configuration("new", (Member(NodeId(N1)),)))
     options: Any = {"port": 0, "node_id": N1, "data_dir": tmp_path / "new", "cluster_id": "new", "raft": True}
     async with OrbitNode(actors=[Account], **options) as node:
         assert await node.actor(Account, "alice").credit(5) == 15
@@ -188,7 +180,7 @@ async def test_the_state_of_actors_is_in_the_backup_of_a_node_that_is_not_runnin
 
 @pytest.mark.slow
 async def test_a_slow_receiver_holds_the_sender_back_and_passes_on_no_part(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: LineKeepers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one = await cluster.start(N1, new_cluster=True)
     await write(one, b"first")
@@ -210,7 +202,7 @@ async def test_a_slow_receiver_holds_the_sender_back_and_passes_on_no_part(
 
     monkeypatch.setattr(Lines, "snapshot", lambda _: (index, pieces()))
     monkeypatch.setattr(Lines, "restore_pieces", restore_slowly)
-    joining = asyncio.create_task(cluster.join(N2))
+    joining = asyncio.create_task(cluster.add(N2))
     try:
         await asyncio.to_thread(has_begun.wait)
         counts = [0]

@@ -3,13 +3,12 @@
 import asyncio
 import re
 import uuid
-from contextlib import AsyncExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, actor, workflow
+from orbit_lite import OrbitClient, actor, workflow
 from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.directory.etcd.keys import member_key
@@ -20,9 +19,9 @@ from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.node.cluster.database import _CREATE
 from tests import needs
 from tests.actors.store.postgres.faults import Link
+from tests.helpers.nodes import Cluster, ready
 from tests.helpers.postgres import role_for
 from tests.helpers.waiting import until
-from tests.node.cluster.witnesses import ready
 
 pytestmark = pytest.mark.slow
 
@@ -32,14 +31,11 @@ CREDIT = InvocationRequest(AddressableReference.of("Account", "ann"), "credit", 
 
 @pytest.fixture
 async def start():
-    async with AsyncExitStack() as stack:
+    def start(url=None, node_id=None, **settings):
+        database = {"state": url, "directory": url, "failover_timeout": 4} if url else {}
+        return cluster.start(node_id, **database | settings)
 
-        async def start(url=None, **settings):
-            usual = {"port": 0, "state": url, "directory": url, "actors": [Account]}
-            if url:
-                usual["failover_timeout"] = 4
-            return await stack.enter_async_context(OrbitNode(**usual | settings))
-
+    async with Cluster(actors=[Account]) as cluster:
         yield start
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
@@ -16,21 +16,19 @@ from orbit_lite.node.admin.doctor.checks import examine
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.helpers.counter import Count
+from tests.helpers.nodes import Cluster, ready
 from tests.helpers.pgbouncer import pooling
 from tests.helpers.postgres import make_standby, url_of
 from tests.helpers.waiting import until  # a fixture
-from tests.node.cluster.witnesses import Witness, homes, no_cold_start, ready  # noqa: F401  # a fixture
+from tests.node.cluster.witnesses import Witness, homes, no_cold_start  # noqa: F401  # a fixture
 
 
 @pytest.fixture
 async def start():
-    async with AsyncExitStack() as stack:
-
-        async def start(url, **settings):
-            usual = {"port": 0, "state": url, "directory": url, "actors": [Account, Witness], "failover_timeout": 12}
-            return await stack.enter_async_context(OrbitNode(**usual | settings))
-
-        yield start
+    async with Cluster(actors=[Account, Witness], failover_timeout=12) as cluster:
+        yield lambda url, node_id=None, **settings: cluster.start(
+            node_id, **{"state": url, "directory": url} | settings
+        )
 
 
 def test_the_password_is_never_shown():

@@ -15,11 +15,12 @@ import pytest
 
 from orbit_lite import OrbitClient
 from orbit_lite.cli.demo.bank import Account, transfer
-from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node.security.replicas import create_files
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.helpers.postgres import make_standby, url_of
+from tests.helpers.processes import Node
+from tests.helpers.programs import importing_from
 from tests.helpers.waiting import until
 from tests.node.cluster.postgres_shop import CONCURRENCY, Desk, Job
 
@@ -39,10 +40,9 @@ class Containers:
     """
 
     def __init__(self, url, folder, ports):
-        path = os.pathsep.join([str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])])
         self.nodes = {}
         self.urls = [f"https://127.0.0.1:{port}" for port in ports]
-        self._settings = {"ORBIT_STATE": url, "ORBIT_DIRECTORY": url, "PYTHONPATH": path}
+        self._settings = {"ORBIT_STATE": url, "ORBIT_DIRECTORY": url} | importing_from(Path(__file__).parent)
         create_files(folder / "secrets", None, [], int(time.time()))
         self._settings["ORBIT_CLUSTER_FILE"] = str(folder / "secrets" / "node.pem")
         self.client_file = folder / "secrets" / "client.pem"
@@ -52,8 +52,7 @@ class Containers:
 
     async def start(self, place):
         name = f"node-{next(self._numbers)}"
-        node = NodeProcess(name, self._folder, "--actors", "postgres_shop", settings=self._settings)
-        node._port = str(self._ports[place])
+        node = Node(name, self._folder, self._ports[place], "--actors", "postgres_shop", settings=self._settings)
         self.nodes[place] = node
         await node.start()
 

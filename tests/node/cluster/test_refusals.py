@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import sys
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 import pytest
@@ -16,6 +15,7 @@ from orbit_lite.node.local import served_by
 from orbit_lite.node.services.actors.peer import ActorPeer
 from orbit_lite.rpc import Channel
 from tests.actors.store.postgres.faults import hurry
+from tests.helpers.nodes import Cluster, database_settings
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -52,25 +52,18 @@ def version(name, state):
 
 @pytest.fixture(params=["raft", "postgres", "etcd"])
 def places(request):
-    if request.param == "raft":
-        return None
-    url = request.getfixturevalue("database_url")
-    return {"state": url, "directory": url if request.param == "postgres" else request.getfixturevalue("etcd_url")}
+    return database_settings(request, request.param)
 
 
 @pytest.fixture
 async def start(places, tmp_path):
-    nodes = []
-    async with AsyncExitStack() as stack:
+    def start(placement=(), **states):
+        actors = [version(name, state) for name, state in states.items()]
+        return cluster.start(
+            f"n{len(cluster.nodes)}", actors=actors, placement=dict(placement), **places or cluster.place()
+        )
 
-        async def start(placement=(), **states):
-            way = {"join": [nodes[0].url]} if nodes else {"new_cluster": True}
-            settings = places or {"data_dir": tmp_path / str(len(nodes)), **way}
-            settings = {**settings, "node_id": f"n{len(nodes)}", "placement": dict(placement)}
-            actors = [version(name, state) for name, state in states.items()]
-            nodes.append(await stack.enter_async_context(OrbitNode(port=0, actors=actors, **settings)))
-            return nodes[-1]
-
+    async with Cluster(None if places else tmp_path) as cluster:
         yield start
 
 

@@ -1,13 +1,13 @@
 """A node whose disk is lost is replaced, while another node is down. tests/laws/members has the laws behind this."""
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 
 import pytest
 
-from orbit_lite import OrbitNode
 from orbit_lite.raft import ChangeRefused, NotLeader, RaftConfig, TransferFailed
 from tests.helpers.counter import Counter
+from tests.helpers.nodes import Cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -15,19 +15,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 @pytest.mark.parametrize("catches_up_by", ["entries", "snapshot"])
 async def test_a_replacement_stays_a_member_whoever_leads(tmp_path, reserve_port, catches_up_by):
     ports = {name: reserve_port() for name in "abcde"}
-    nodes = {}
+    cluster = Cluster(secure=False, actors=[Counter], consensus=RaftConfig(snapshot_trailing_entries=0))
+    nodes = cluster.nodes
 
     async def start(name, folder, **options):
-        node = OrbitNode(
-            node_id=name,
-            port=ports[name],
-            data_dir=tmp_path / folder,
-            secure=False,
-            actors=[Counter],
-            consensus=RaftConfig(snapshot_trailing_entries=0),
-            **options,
-        )
-        nodes[name] = await cleanup.enter_async_context(node)
+        await cluster.start(name, port=ports[name], data_dir=tmp_path / folder, **options)
 
     async def lead(name):
         """Hand the lead to a node as soon as it is a voter, and write through all nodes."""
@@ -42,7 +34,7 @@ async def test_a_replacement_stays_a_member_whoever_leads(tmp_path, reserve_port
         for node in nodes.values():
             await node.consensus.read()
 
-    async with AsyncExitStack() as cleanup:
+    async with cluster:
         await start("a", "a", new_cluster=True)
         contacts = [nodes["a"].url]
         for name in "bcde":

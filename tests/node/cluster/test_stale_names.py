@@ -1,12 +1,12 @@
 """A node's connections for calls and for leases leave the wrong node, once a stale name has become right."""
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 
 import pytest
 from grpclib.const import Cardinality
 
-from orbit_lite import NodeId, OrbitNode
+from orbit_lite import NodeId
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.directory.replicated.leases import Testify as Question
 from orbit_lite.directory.replicated.service import Witnesses
@@ -14,8 +14,8 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from orbit_lite.services import AdminClient
 from tests.helpers.name_server import HOSTS, MOVED, NEEDS_NAMES, names  # noqa: F401
+from tests.helpers.nodes import Cluster, ready
 from tests.helpers.waiting import until
-from tests.node.cluster.witnesses import ready
 
 pytestmark = NEEDS_NAMES
 
@@ -29,14 +29,13 @@ async def who_answers(channel):
 @pytest.fixture
 async def start(tmp_path, reserve_port, names):  # noqa: F811
     port = reserve_port()
-    async with AsyncExitStack() as stack:
+    async with Cluster(actors=[Account], port=port) as cluster:
 
         async def start(name, host, seeds=(), **settings):
             if seeds:
                 settings["seed_nodes"] = {NodeId(seed[0]): f"http://{seed}:{port}" for seed in seeds}
-            place = {"bind": host, "port": port, "advertise": f"{name}:{port}", "data_dir": tmp_path / host}
-            node = OrbitNode(node_id=name[0], actors=[Account], **place | settings)
-            return await stack.enter_async_context(node)
+            place = {"bind": host, "advertise": f"{name}:{port}", "data_dir": tmp_path / host}
+            return await cluster.start(name[0], **place | settings)
 
         yield start
 

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from contextlib import AsyncExitStack
 
 import pytest
 
-from orbit_lite import OrbitNode
 from orbit_lite.cli.cluster.doctor import see
 from orbit_lite.model import NodeId
 from orbit_lite.node.admin.doctor.checks import Verdict, examine
@@ -18,6 +16,7 @@ from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.rpc import Channel
 from orbit_lite.services import AdminClient
 from tests.helpers.machines import Book, File
+from tests.helpers.nodes import Cluster
 
 B, C = NodeId("b"), NodeId("c")
 
@@ -67,22 +66,17 @@ async def status_of(node):
 @pytest.mark.slow
 @pytest.mark.usefixtures("idle_time")
 async def test_a_learner_without_the_state_is_reported_and_holds_back_only_a_lone_partner(tmp_path):
-    async with AsyncExitStack() as stack:
+    def add(name, book=Book):
+        return cluster.add(name, machines={"book": book(File())})
 
-        def make(name, book=Book, **place):
-            config = RaftConfig(snapshot_trailing_entries=0)
-            machines = {"book": book(File())}
-            return OrbitNode(
-                node_id=name, port=0, data_dir=tmp_path / name, consensus=config, machines=machines, **place
-            )
-
-        first = await stack.enter_async_context(make("a", new_cluster=True))
+    async with Cluster(tmp_path, consensus=RaftConfig(snapshot_trailing_entries=0)) as cluster:
+        first = await add("a")
         await first.consensus.propose("book", b"line")
         await first.consensus.take_snapshot()
-        healthy = await stack.enter_async_context(make("b", join=[first.url]))
+        healthy = await add("b")
         assert (await status_of(first)).warnings == ()
 
-        await stack.enter_async_context(make("c", BookOnFullDisk, join=[first.url]))
+        await add("c", BookOnFullDisk)
         finding = await until_doctor_says(first, "(default:c) does not have the cluster's state yet: it has no room")
         assert finding.verdict is Verdict.BAD
         assert finding.evidence.startswith("the cluster should have 3 voters, but has 1;")
@@ -91,7 +85,7 @@ async def test_a_learner_without_the_state_is_reported_and_holds_back_only_a_lon
             assert status.warnings == ("the cluster should have 3 voters, but has 1: `orbit-lite doctor` says why",)
             assert status.metrics["orbit_raft_voters_missing"] == 2
 
-        await stack.enter_async_context(make("d", join=[first.url]))
+        await add("d")
         assert (await until_doctor_says(first, "3 of 3 voters")).verdict is Verdict.FINE
         assert first.consensus.status().configuration.learners == {C}
         assert (await status_of(first)).warnings == ()

@@ -9,7 +9,6 @@ import pytest
 
 from orbit_lite import OrbitNode, actor
 from orbit_lite.directory.etcd.view import View
-from tests.helpers.waiting import until
 
 
 @actor("Witness")
@@ -22,10 +21,6 @@ class Witness:
 
 async def homes(node: OrbitNode) -> list[tuple[str, int]]:
     return await asyncio.gather(*(node.actor(Witness, number).home() for number in range(30)))
-
-
-async def ready(*nodes: OrbitNode) -> None:
-    await until(lambda: all(node.readiness().is_ready for node in nodes))
 
 
 @pytest.fixture(autouse=True)

@@ -5,6 +5,7 @@ import json
 import logging
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
@@ -12,6 +13,7 @@ from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
 from orbit_lite.errors import ConnectError
 from orbit_lite.node.client import nodes
 from tests import needs
+from tests.helpers.programs import running_python
 from tests.helpers.waiting import until
 
 TASKS = """
@@ -68,18 +70,15 @@ def serve(tmp_path, monkeypatch):
     (tmp_path / "tasks.py").write_text(TASKS, encoding="utf-8")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    started = []
 
     def serve(options):
         command = f"-m orbit_lite serve --no-config --json --actors tasks --data-dir data --http-port off {options}"
-        started.append(subprocess.Popen([sys.executable, *command.split()], stdout=subprocess.PIPE))
-        json.loads(started[-1].stdout.readline())
-        return started[-1]
+        node = started.enter_context(running_python(*command.split()))
+        json.loads(node.stdout.readline())
+        return node
 
-    yield serve
-    for node in started:
-        with node:
-            node.kill()
+    with ExitStack() as started:
+        yield serve
 
 
 @pytest.mark.slow

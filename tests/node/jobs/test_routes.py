@@ -13,6 +13,7 @@ import pytest
 from orbit_lite import Jobs, OrbitClient, OrbitNode, actor
 from orbit_lite.cli.main import main
 from tests import needs
+from tests.helpers.programs import run_python, running_python
 
 TASKS = """
 import os, time
@@ -66,18 +67,12 @@ def port(tmp_path, monkeypatch, reserve_port):
 
 @contextmanager
 def serving(port, options):
-    command = [sys.executable, *f"-m orbit_lite serve --no-config --json --data-dir data -p {port} {options}".split()]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
-        try:
-            yield json.loads(process.stdout.readline())
-        finally:
-            process.kill()
+    with running_python(*f"-m orbit_lite serve --no-config --json --data-dir data -p {port} {options}".split()) as node:
+        yield json.loads(node.stdout.readline())
 
 
 def python(program):
-    done = subprocess.run([sys.executable, "-c", f"from tasks import *\n{program}"], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout.strip()
+    return run_python("-c", f"from tasks import *\n{program}").stdout.strip()
 
 
 async def test_a_launch_goes_to_the_embedded_node_that_hosts_its_job():

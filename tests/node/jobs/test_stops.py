@@ -1,8 +1,6 @@
 """A graceful stop fails no job and no launch, and ends in time."""
 
 import asyncio
-import subprocess
-import sys
 from contextlib import suppress
 
 import pytest
@@ -11,6 +9,8 @@ from orbit_lite import AddressableNotFound, InvocationFailed, Jobs, OrbitClient,
 from orbit_lite.actors import ActorConfig
 from orbit_lite.node.services.actors import restarts
 from tests import needs
+from tests.helpers.nodes import database_settings, numbered_nodes, until_acquainted
+from tests.helpers.programs import running_python
 
 pytestmark = pytest.mark.real_loop
 
@@ -63,25 +63,7 @@ async def launch_mail(shop):
 
 @pytest.fixture(params=["raft", *(pytest.param(name, marks=pytest.mark.slow) for name in ("postgres", "etcd"))])
 def make_node(request, tmp_path, reserve_port):
-    """Return a function that makes the node of a number. Node 0 starts first."""
-    ports = [reserve_port(), reserve_port()]
-    shared = {}
-    if request.param != "raft":
-        shared["state"] = request.getfixturevalue("database_url")
-        shared["directory"] = request.getfixturevalue("etcd_url") if request.param == "etcd" else shared["state"]
-
-    def make(number, *actors):
-        way = {"join": [f"127.0.0.1:{ports[0]}"]} if number else {"new_cluster": True}
-        store = shared or {"data_dir": tmp_path / str(number), "secure": False, **way}
-        return OrbitNode(port=ports[number], actors=actors, **store)
-
-    return make
-
-
-async def until_acquainted(*nodes):
-    for node in nodes:
-        while sum(view.is_active for view in node.directory.members()) < len(nodes):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    return numbered_nodes(tmp_path, [reserve_port(), reserve_port()], database_settings(request, request.param))
 
 
 @pytest.mark.slow
@@ -217,12 +199,17 @@ def hang():
 def test_the_threads_that_a_job_has_started_do_not_keep_the_process(job, tmp_path, monkeypatch):
     (tmp_path / "tasks.py").write_text(STUBBORN + job, encoding="utf-8")
     monkeypatch.setenv("ORBIT_DRAIN_TIMEOUT", "1s")
-    command = [sys.executable, "-m", "orbit_lite", "serve", "--no-config", "-p0", "--http-port=off", "--actors=tasks"]
-    command.append("--data-dir=data")
-    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as node:
-        try:
-            assert "begun\n" in node.stdout
-            node.terminate()
-            assert node.wait(60) == 0
-        finally:
-            node.kill()
+    command = [
+        "-m",
+        "orbit_lite",
+        "serve",
+        "--no-config",
+        "-p0",
+        "--http-port=off",
+        "--actors=tasks",
+        "--data-dir=data",
+    ]
+    with running_python(*command, cwd=tmp_path, text=True) as node:
+        assert "begun\n" in node.stdout
+        node.terminate()
+        assert node.wait(60) == 0

@@ -15,7 +15,7 @@ from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security import ClusterFile
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
-from tests.node.cluster.witnesses import ready
+from tests.helpers.nodes import ready
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 

@@ -13,6 +13,7 @@ from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors.workflows.activation.runners import Question, Report
 from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import OrbitError
+from tests.helpers.programs import importing_from
 from tests.helpers.waiting import until
 from tests.node.services.long_steps import LongStep, Nothing
 
@@ -134,8 +135,7 @@ async def test_a_node_alone_is_never_cut_off(start):
 @pytest.mark.skipif(sys.platform == "win32", reason="no signal pauses a process")
 @pytest.mark.parametrize("store", ["raft with TLS", "etcd"])
 async def test_a_pause_of_a_node_with_shards_repeats_no_step(store, tmp_path, database_url, etcd_url):
-    paths = [str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])]
-    settings = {"PYTHONPATH": os.pathsep.join(paths), "ORBIT_SHARDS": "2"}
+    settings = importing_from(Path(__file__).parent) | {"ORBIT_SHARDS": "2"}
     settings |= {"ORBIT_LEASE_DURATION": "60s", "ORBIT_FAILOVER_TIMEOUT": "3s"}
     names = [f"{number:02}" for number in range(24)]
     begun = tmp_path / "begun"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-import subprocess
 import sys
 import threading
 import time
@@ -18,6 +17,7 @@ from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.node.testing.scenarios.run import ScenarioSimulation
 from orbit_lite.testing import SimulatedCluster, simulate
 from orbit_lite.testing.clock import Deadlock
+from tests.helpers.programs import run_python
 from tests.node.testing.orders import Order, Payments, Purchase, payments
 
 __all__ = ["payments"]  # fixtures
@@ -318,10 +318,7 @@ def test_a_failure_tells_its_story_and_the_command_that_repeats_it(tmp_path, req
     def run(*arguments, hashes):
         paths = os.pathsep.join([str(request.config.rootpath), *sys.path])
         environment = {**os.environ, "PYTHONPATH": paths, "PYTHONHASHSEED": hashes}
-        command = [sys.executable, "-m", *arguments]
-        output = subprocess.run(
-            command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
-        ).stdout
+        output = run_python("-m", *arguments, status=None, cwd=tmp_path, env=environment).stdout
         lines = [line[1:].strip() for line in output.splitlines() if line.startswith("E ")]
         return lines[next(at for at, line in enumerate(lines) if line.startswith("Seed ")) :], output
 

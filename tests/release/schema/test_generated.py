@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib.machinery
 import importlib.util
-import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -22,6 +21,7 @@ from orbit_proto.grpc.reflection.v1 import (
     ServerReflectionResponse,
     ServerReflectionStub,
 )
+from tests.helpers.programs import run_python
 
 ROOT = Path(__file__).parents[3]
 PACKAGES = [
@@ -41,12 +41,7 @@ def test_each_package_loads_alone_without_a_warning() -> None:
     needs = {"orbit.lite": {"orbit.shared"}}
     for package in PACKAGES:
         program = f"import sys, orbit_proto.{package}; print(*(m for m in sys.modules if m.startswith('orbit_proto.')))"
-        done = subprocess.run(
-            [sys.executable, "-W", "error", "-c", program],
-            capture_output=True,
-            text=True,
-            env={"PYTHONPATH": str(Path(orbit_proto.__file__).parents[1])},
-        )
+        done = run_python("-W", "error", "-c", program, env={"PYTHONPATH": str(Path(orbit_proto.__file__).parents[1])})
         assert done.stderr == ""
         loaded = {name.removeprefix("orbit_proto.") for name in done.stdout.split()}
         assert loaded & set(PACKAGES) == {package} | needs.get(package, set())

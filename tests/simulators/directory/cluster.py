@@ -19,7 +19,7 @@ LEASE = 15.0
 _HOSTED = NodeCapabilities(("Account",), 100_000)
 
 
-class Cluster:
+class CheckedNodes:
     """A cluster of simulated nodes that locate their actors through the etcd-based directory.
 
     At each call of an actor, this class checks that the directory's safety rules hold.

@@ -17,7 +17,7 @@ from functools import partial
 from orbit_lite.model import NodeId
 from orbit_lite.testing.simulation.kernel.process import Process
 from orbit_lite.testing.simulation.kernel.world import World
-from tests.simulators.directory.cluster import LEASE, Cluster
+from tests.simulators.directory.cluster import LEASE, CheckedNodes
 from tests.simulators.directory.network import ETCD
 from tests.simulators.directory.node import Node
 from tests.simulators.kernel import running
@@ -85,7 +85,7 @@ def run_fleet(nodes: int = 1_000, seed: int = 0) -> Generator[Phase, None, None]
 class _Fleet:
     def __init__(self, nodes: int, seed: int) -> None:
         self._world = World(seed)
-        self.cluster = Cluster(self._world, nodes * _ACTORS_PER_NODE, batching=0.1)
+        self.cluster = CheckedNodes(self._world, nodes * _ACTORS_PER_NODE, batching=0.1)
         self.names = [NodeId(f"n{number}") for number in range(nodes)]
         self._process = Process(self._world)  # one for all, since none is paused
 

@@ -12,7 +12,7 @@ from orbit_lite.testing.simulation.kernel.hardware import Hardware
 from orbit_lite.testing.simulation.kernel.network import between
 from orbit_lite.testing.simulation.kernel.process import Process
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
-from tests.simulators.directory.cluster import LEASE, Cluster
+from tests.simulators.directory.cluster import LEASE, CheckedNodes
 from tests.simulators.directory.network import ETCD
 from tests.simulators.directory.node import Node
 from tests.simulators.faults import draw_weighted
@@ -68,7 +68,7 @@ class _DirectorySimulation(TaskDriver):
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
-        self._cluster = cluster = Cluster(self.world, _ACTORS)
+        self._cluster = cluster = CheckedNodes(self.world, _ACTORS)
         self._network, self._etcd = cluster.network, cluster.network.etcd
         self._processes: dict[Node, Process] = {}
         self._backups = [self._etcd.backup()]

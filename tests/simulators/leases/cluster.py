@@ -31,7 +31,7 @@ _ACTORS = [AddressableReference.of("Account", number) for number in range(4)]
 _CALL_INTERVAL = 1.0
 
 
-class Cluster:
+class CheckedMembers:
     """The voters and learners of a lease simulation, which all host actors. It checks each call to an actor."""
 
     def __init__(self, world: World, voters: int, learners: int) -> None:

@@ -15,7 +15,7 @@ from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, Nod
 from tests.simulators.leases.log import LEASES, Log
 
 if TYPE_CHECKING:
-    from tests.simulators.leases.cluster import Cluster
+    from tests.simulators.leases.cluster import CheckedMembers
 
 #: Seconds; the default of real nodes, and the part of it in which they end their actors.
 FAILOVER, GRACE = 2.0, 0.2
@@ -42,13 +42,13 @@ class Activation:
 class Node:
     """A simulated node that runs the real `ReplicatedDirectory`.
 
-    The simulation's `Cluster` checks the node's actor calls, heartbeats and events.
+    The simulation's `CheckedMembers` checks the node's actor calls, heartbeats and events.
 
     Args:
         is_old: whether the node behaves like an old release, which has no heartbeats for leases.
     """
 
-    def __init__(self, log: Log, cluster: Cluster, *, incarnation: int, is_old: bool) -> None:
+    def __init__(self, log: Log, cluster: CheckedMembers, *, incarnation: int, is_old: bool) -> None:
         self.log, self.process, self.name = log, log.process, log.name
         self.is_old = is_old
         self.is_leaving = False

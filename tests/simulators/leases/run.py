@@ -18,7 +18,7 @@ from orbit_lite.testing.simulation.kernel.network import Link, between, links
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 from tests.simulators.faults import draw_weighted
 from tests.simulators.kernel import TaskDriver, full_plan
-from tests.simulators.leases.cluster import Cluster
+from tests.simulators.leases.cluster import CheckedMembers
 from tests.simulators.leases.log import LEASES, RAFT
 from tests.simulators.leases.node import FAILOVER, GRACE, Node
 
@@ -111,7 +111,7 @@ class _LeaseSimulation(TaskDriver):
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
         learners = self.world.stream("learners").choice((0, 0, 0, 0, 1, 2)) if nodes < 5 else 0
-        self._cluster = Cluster(self.world, nodes, learners)
+        self._cluster = CheckedMembers(self.world, nodes, learners)
         self._network = self._cluster.network
         self._ambushes: list[Action] = []
         self._traps: dict[tuple[str, str], tuple[float, Callable[[], None]]] = {}  # by node and event, with a delay

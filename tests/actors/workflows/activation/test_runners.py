@@ -34,7 +34,7 @@ class Task:
         self.state.value += 1
 
 
-class Cluster(MemoryCluster):
+class Runners(MemoryCluster):
     def __init__(self, nodes=3):
         super().__init__(nodes)
         self.scripts = {}
@@ -110,7 +110,7 @@ class Cluster(MemoryCluster):
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return Runners()
 
 
 def now():
@@ -164,7 +164,7 @@ async def test_a_node_that_is_cut_off_ends_its_step_before_that_begins_again(clu
 
 
 def test_a_node_that_still_reaches_a_peer_goes_on_without_its_store():
-    cluster = Cluster(nodes=4)
+    cluster = Runners(nodes=4)
 
     async def scene():
         run = await cluster.begin_work(50)

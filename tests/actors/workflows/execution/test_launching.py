@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import InvocationFailed, WorkflowCancelled, actor, workflow
 from orbit_lite.testing import virtual_time
-from tests.actors.workflows.scripted import Cluster, findings_for
+from tests.actors.workflows.scripted import ScriptedCluster, findings_for
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
@@ -138,7 +138,7 @@ async def test_a_launch_waits_for_a_node_that_has_the_class(node):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_each_launch_starts_one_run_while_nodes_are_killed(seed):
-    cluster = Cluster(seed=seed)
+    cluster = ScriptedCluster(seed=seed)
     script_mail(cluster)
     keys = "123" * 4
 

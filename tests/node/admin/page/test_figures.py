@@ -7,19 +7,18 @@ import re
 import signal
 import subprocess
 import sys
-from contextlib import AsyncExitStack
 from urllib.request import urlopen
 
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.cli.demo.cluster import NodeProcess
 from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference
 from tests import needs
 from tests.helpers.browser import CHROMIUM, Browser
 from tests.helpers.namespaces import why_not
+from tests.helpers.processes import Cluster
 from tests.helpers.waiting import until
 from tests.node.admin.page.visitor import Visitor
 
@@ -208,12 +207,8 @@ async def test_on_postgresql_a_killed_nodes_calls_stay_and_a_frozen_node_is_lost
         return (await visitor.methods())["Account.credit"][1]
 
     settings = {"ORBIT_STATE": database_url, "ORBIT_DIRECTORY": database_url}
-    options = "--actors", Account.__module__, "--http-port", "0"
-    nodes = own, other, victim = [NodeProcess(name, tmp_path, *options, settings=settings) for name in "abc"]
-    async with AsyncExitStack() as stack:
-        for node in nodes:
-            stack.push_async_callback(node.kill)
-            await node.start()
+    async with Cluster(tmp_path, "--actors", Account.__module__, "--http-port", "0", **settings) as cluster:
+        own, other, victim = [await cluster.start(name) for name in "abc"]
         await visitor.open(own.page)
         await visitor.sees("#headline", "All 3 nodes work.")
         async with OrbitClient(own.url) as client:
@@ -241,12 +236,9 @@ async def test_on_postgresql_a_killed_nodes_calls_stay_and_a_frozen_node_is_lost
 
 
 async def test_without_a_majority_the_headline_names_the_dead_nodes(visitor, tmp_path):
-    async with AsyncExitStack() as stack:
-        own = await stack.enter_async_context(OrbitNode(node_id="a", port=0, http_port=0, data_dir=tmp_path / "a"))
-        victims = [NodeProcess(name, tmp_path, "--http-port", "off", "--join", own.url) for name in "bc"]
-        for node in victims:
-            stack.push_async_callback(node.kill)
-            await node.start()
+    own = OrbitNode(node_id="a", port=0, http_port=0, data_dir=tmp_path / "a")
+    async with own, Cluster(tmp_path, "--http-port", "off", "--join", own.url) as cluster:
+        victims = [await cluster.start(name) for name in "bc"]
         await until(lambda: len(own.consensus.status().configuration.voters) >= 3, every=0.05)
         await visitor.open(own.http_url)
         await visitor.sees("#headline", "All 3 nodes work.")
@@ -256,13 +248,11 @@ async def test_without_a_majority_the_headline_names_the_dead_nodes(visitor, tmp
 
 
 async def test_the_last_of_three_nodes_names_the_two_dead_ones_and_not_itself(visitor, tmp_path):
-    async with AsyncExitStack() as stack:
-        nodes = {"a": NodeProcess("a", tmp_path, "--http-port", "0")}
-        for name in "abc":
-            if name != "a":
-                nodes[name] = NodeProcess(name, tmp_path, "--http-port", "0", "--join", nodes["a"].url)
-            stack.push_async_callback(nodes[name].kill)
-            await nodes[name].start()
+    async with Cluster(tmp_path, "--http-port", "0") as cluster:
+        nodes = cluster.nodes
+        await cluster.start("a")
+        for name in "bc":
+            await cluster.start(name, "--join", nodes["a"].url)
         await visitor.open(nodes["b"].page)
         await visitor.wait("commands.textContent.match(/the leader/g)?.length === 2")  # all three vote
         await visitor.sees("#summary", "a leads")
@@ -284,13 +274,9 @@ async def test_on_postgresql_a_killed_node_was_lost_and_a_stopped_one_has_left(
 ):
     monkeypatch.setattr("orbit_lite.directory.etcd.view._DEPARTED_LEASES", 1)
     settings = {"ORBIT_STATE": database_url, "ORBIT_DIRECTORY": database_url}
-    killed, stopped = nodes = [NodeProcess(name, tmp_path, "--http-port", "off", settings=settings) for name in "bc"]
-    async with AsyncExitStack() as stack:
-        own = OrbitNode(port=0, http_port=0, state=database_url, directory=database_url)
-        await stack.enter_async_context(own)
-        for node in nodes:
-            stack.push_async_callback(node.kill)
-            await node.start()
+    own = OrbitNode(port=0, http_port=0, state=database_url, directory=database_url)
+    async with own, Cluster(tmp_path, "--http-port", "off", **settings) as cluster:
+        killed, stopped = [await cluster.start(name) for name in "bc"]
         await visitor.open(own.http_url)
         await visitor.sees("#headline", "All 3 nodes work.")
         await killed.kill()
@@ -300,11 +286,9 @@ async def test_on_postgresql_a_killed_node_was_lost_and_a_stopped_one_has_left(
 
 
 async def test_on_raft_a_killed_node_that_is_removed_was_lost(visitor, tmp_path):
-    async with AsyncExitStack() as stack:
-        own = await stack.enter_async_context(OrbitNode(node_id="a", port=0, http_port=0, data_dir=tmp_path / "a"))
-        killed = NodeProcess("b", tmp_path, "--http-port", "off", "--join", own.url)
-        stack.push_async_callback(killed.kill)
-        await killed.start()
+    own = OrbitNode(node_id="a", port=0, http_port=0, data_dir=tmp_path / "a")
+    async with own, Cluster(tmp_path, "--http-port", "off", "--join", own.url) as cluster:
+        killed = await cluster.start("b")
         await visitor.open(own.http_url)
         await visitor.sees("#headline", "Both nodes work.")
         await killed.kill()

@@ -71,11 +71,6 @@ def outside():
 
 
 @pytest.fixture
-def tokens():
-    return {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
-
-
-@pytest.fixture
 async def node(tmp_path, tokens, outside):
     settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get}
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Till], **settings) as node:

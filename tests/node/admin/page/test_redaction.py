@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor
-from orbit_lite.model import AddressableReference, Identity, NodeId, NodeInfo, NodeView, Role, TransactionView
+from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeView, TransactionView
 from orbit_lite.node.admin.page.application import Application
 from orbit_lite.node.admin.status.activity import NodeActivity
 from orbit_lite.node.admin.status.chronicle import Event
@@ -46,11 +46,6 @@ class User:
 
     async def charge(self) -> None:
         raise Declined(f"the card {self.state.card} was declined")
-
-
-@pytest.fixture
-def tokens():
-    return {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
 
 
 @asynccontextmanager

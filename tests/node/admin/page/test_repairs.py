@@ -14,9 +14,9 @@ from orbit_lite.node.admin.page.actions import as_operator
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
 from tests.helpers.bank import Balance
-from tests.helpers.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM
 from tests.helpers.waiting import until_status
-from tests.node.admin.page.visitor import Visitor, shell_words
+from tests.node.admin.page.visitor import shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
 needs_tokens = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
@@ -83,21 +83,6 @@ def outside(monkeypatch):
     monkeypatch.setattr("orbit_lite.model.retries.SCHEDULED_ATTEMPTS", 1)
     OUTSIDE[0] = Outside()
     return OUTSIDE[0]
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with Browser(390, 800) as window:
-        yield window
-
-
-@pytest.fixture
-def visitor(browser):
-    browser.problems.clear()
-    yield Visitor(browser)
-    assert browser.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
-    assert [problem for problem in browser.problems if "Failed to load resource" not in problem] == []
-    browser.open("about:blank")
 
 
 @pytest.fixture(params=["raft", pytest.param("postgresql", marks=pytest.mark.server)])

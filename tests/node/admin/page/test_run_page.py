@@ -17,9 +17,9 @@ from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Role
 from orbit_lite.model.actor_text import actor_to_text
 from orbit_lite.security.signing.tools import can_sign
-from tests.helpers.browser import CHROMIUM, Browser
+from tests.helpers.browser import CHROMIUM
 from tests.helpers.waiting import until_status
-from tests.node.admin.page.visitor import Visitor, shell_words
+from tests.node.admin.page.visitor import shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
 needs_tokens = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
@@ -82,20 +82,10 @@ async def words_of(visitor, purpose):
     return await asyncio.to_thread(shell_words, commands[purposes.index(purpose)])
 
 
-@pytest.fixture(scope="module")
-def browser():
-    with Browser(390, 800) as window:
-        yield window
-
-
 @pytest.fixture
-def visitor(browser):
-    browser.problems.clear()
-    yield Visitor(browser)
-    assert browser.run("document.images.length") == 0
-    assert browser.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"
-    assert [problem for problem in browser.problems if "Failed to load resource" not in problem] == []
-    browser.open("about:blank")
+def visitor(visitor):
+    yield visitor
+    assert visitor.browser.run("document.images.length") == 0
 
 
 def page_of(node, address, run_id):

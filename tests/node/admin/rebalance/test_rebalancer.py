@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,10 +19,13 @@ from orbit_lite.directory import Placement, cold_start
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.admin import rebalance as rebalancing
 from tests.helpers.counter import Count
+from tests.helpers.nodes import Cluster, until_all_host
 from tests.helpers.waiting import until
 
 NODES = [NodeId("old"), NodeId("new")]
 KEYS = [f"k{number}" for number in range(12)]
+#: The keys of the tallies that are active on any node.
+ACTIVE: set[object] = set()
 
 
 def preferred(kind: str) -> dict[str, str]:
@@ -59,16 +61,13 @@ class Poller(Located):
 class Tally(Located):
     state: Count
 
-    def __init__(self, active: set[object]) -> None:
-        self._active = active
-
     async def on_activate(self) -> None:
-        assert self.context.key not in self._active
-        self._active.add(self.context.key)
+        assert self.context.key not in ACTIVE
+        ACTIVE.add(self.context.key)
 
     async def on_deactivate(self) -> None:
         await asyncio.sleep(0)
-        self._active.remove(self.context.key)
+        ACTIVE.remove(self.context.key)
 
     async def add(self, amount: int) -> int:
         await asyncio.sleep(0)
@@ -79,41 +78,29 @@ class Tally(Located):
         yield self.context.node_id.key
 
 
-class Cluster:
-    def __init__(self, folder: Path, stack: AsyncExitStack, **settings: Any) -> None:
-        self._folder, self._stack, self._settings = folder, stack, settings
-        self._active: set[object] = set()
-        self.nodes: list[OrbitNode] = []
+async def add(cluster: Cluster, **settings: Any) -> OrbitNode:
+    """Start the node "old", or else the node "new"."""
+    node = await cluster.add(NODES[len(cluster.nodes)].key, **settings)
+    await until_all_host("Tally", *cluster.nodes.values())
+    return node
 
-    async def add(self, **settings: Any) -> OrbitNode:
-        name = NODES[len(self.nodes)]
-        settings |= {"join": [self.nodes[0].url]} if self.nodes else {"new_cluster": True}
-        settings = {"rebalance_rate": None, "lease_duration": 60, **self._settings, **settings}
-        node = OrbitNode(
-            node_id=name, port=0, data_dir=self._folder / name.key, actors=[Session, Cache, Poller], **settings
-        )
-        node.register(Tally, active=self._active)
-        self.nodes.append(await self._stack.enter_async_context(node))
-        for each in self.nodes:
-            while len(each.directory.hosts_of("Tally")) < len(self.nodes):
-                await each.directory.next_change()
-        return node
 
-    async def homes(self, kind: str) -> dict[str, Any]:
-        found = await asyncio.gather(*(self.nodes[0].actor(kind, key).invoke("where") for key in KEYS))
-        return dict(zip(KEYS, found, strict=True))
+async def homes_of(cluster: Cluster, kind: str) -> dict[str, Any]:
+    found = await asyncio.gather(*(cluster.nodes["old"].actor(kind, key).invoke("where") for key in KEYS))
+    return dict(zip(KEYS, found, strict=True))
 
-    async def rebalance(self, *options: str) -> int:
-        return await asyncio.to_thread(
-            main, ["rebalance", "--timeout", "50", "--endpoint", self.nodes[0].url, *options]
-        )
+
+async def rebalance(cluster: Cluster, *options: str) -> int:
+    return await asyncio.to_thread(main, ["rebalance", "--timeout", "50", "-e", cluster.nodes["old"].url, *options])
 
 
 @pytest.fixture
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
     monkeypatch.setattr("orbit_lite.actors.system._MOVE_TIMEOUT", 60.0)  # slow moves count, too
-    async with AsyncExitStack() as stack:
-        yield Cluster(tmp_path, stack)
+    ACTIVE.clear()
+    actors = [Session, Cache, Poller, Tally]
+    async with Cluster(tmp_path, actors=actors, rebalance_rate=None, lease_duration=60) as cluster:
+        yield cluster
 
 
 @pytest.mark.slow
@@ -123,35 +110,40 @@ async def test_the_command_moves_only_actors_that_lose_nothing_unless_told(
     kinds, unmoved = ("Tally", "Cache", "Session", "Poller"), dict.fromkeys(KEYS, "old")
     strays = {kind: Counter(preferred(kind).values())["new"] for kind in kinds}
     planned = strays["Tally"] + strays["Cache"]
-    await cluster.add()
-    assert [await cluster.homes(kind) for kind in kinds] == [unmoved] * 4
-    new = await cluster.add()
+    await add(cluster)
+    assert [await homes_of(cluster, kind) for kind in kinds] == [unmoved] * 4
+    new = await add(cluster)
 
-    assert await cluster.rebalance("--dry-run", "--json") == 0
+    assert await rebalance(cluster, "--dry-run", "--json") == 0
     plan = json.loads(capsys.readouterr().out)
     assert plan["kept"] == {"Session": strays["Session"], "Poller": strays["Poller"]}
     assert [(row["actors"], row["after"]) for row in plan["nodes"]] == [(0, planned), (48, 48 - planned)]
-    assert await cluster.homes("Tally") == unmoved
+    assert await homes_of(cluster, "Tally") == unmoved
 
-    assert await cluster.rebalance() == 0
+    assert await rebalance(cluster) == 0
     assert f"Moved {planned} actors" in capsys.readouterr().out
-    assert [await cluster.homes(kind) for kind in kinds] == [preferred("Tally"), preferred("Cache"), unmoved, unmoved]
+    assert [await homes_of(cluster, kind) for kind in kinds] == [
+        preferred("Tally"),
+        preferred("Cache"),
+        unmoved,
+        unmoved,
+    ]
 
-    assert await cluster.rebalance("--include", "Sesion") == 2
-    assert await cluster.rebalance("--include", "Session") == 0
-    assert await cluster.homes("Session") == preferred("Session")
+    assert await rebalance(cluster, "--include", "Sesion") == 2
+    assert await rebalance(cluster, "--include", "Session") == 0
+    assert await homes_of(cluster, "Session") == preferred("Session")
 
     assert new.server is not None
     new.server.close()
-    assert await cluster.rebalance("--include", "Poller") == 1
-    assert await cluster.homes("Poller") == unmoved
+    assert await rebalance(cluster, "--include", "Poller") == 1
+    assert await homes_of(cluster, "Poller") == unmoved
 
 
 async def test_a_move_waits_for_a_transaction_and_waiting_calls_follow_the_actor(cluster: Cluster) -> None:
-    old, key = await cluster.add(), LEAVING[0]
+    old, key = await add(cluster), LEAVING[0]
     tally, reference = old.actor(Tally, key), AddressableReference.of("Tally", key)
     await tally.add(1)
-    new = await cluster.add()
+    new = await add(cluster)
     is_locked, may_end = asyncio.Event(), asyncio.Event()
 
     async def holder() -> str:
@@ -179,7 +171,7 @@ async def test_a_move_waits_for_a_transaction_and_waiting_calls_follow_the_actor
 
 
 async def test_a_draining_node_leaves_its_actors_to_the_drain(cluster: Cluster) -> None:
-    old = await cluster.add()
+    old = await add(cluster)
     await old.actor(Tally, LEAVING[0]).add(1)
     directory: Any = SimpleNamespace(permit=int, hosts_of=lambda _: NODES[1:])
     steps = rebalancing.Rebalancer(old.actors, directory, old.config).rebalance(0)
@@ -190,7 +182,7 @@ async def test_busy_actors_move_by_themselves_and_every_call_counts_once(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rebalancing, "SETTLING", 0.01)
-    old, added, is_over = await cluster.add(rebalance_rate=100), Counter[str](), False
+    old, added, is_over = await add(cluster, rebalance_rate=100), Counter[str](), False
 
     async def transfer(source: str, target: str) -> None:
         await old.actor(Tally, source).add(-1)
@@ -202,18 +194,18 @@ async def test_busy_actors_move_by_themselves_and_every_call_counts_once(
             await old.transact(transfer, key, LEAVING[0])
             added[LEAVING[0]] += 1
 
-    await cluster.homes("Tally")
+    await homes_of(cluster, "Tally")
     async with asyncio.TaskGroup() as group:
         for key in {*KEYS[:2], *LEAVING[:2]}:
             group.create_task(work(key))
-        await cluster.add()
+        await add(cluster)
         while not is_over:
-            is_over = await cluster.homes("Tally") == preferred("Tally")
+            is_over = await homes_of(cluster, "Tally") == preferred("Tally")
     assert Counter({key: await old.actor(Tally, key).add(0) for key in KEYS}) == added
 
 
 async def test_the_first_calls_wait_for_the_expected_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cold_start, "EXPECTED_PATIENCE", 600.0)
-    await cluster.add(expected_nodes=2)
-    homes, _ = await asyncio.gather(cluster.homes("Session"), cluster.add())
+    await add(cluster, expected_nodes=2)
+    homes, _ = await asyncio.gather(homes_of(cluster, "Session"), add(cluster))
     assert homes == preferred("Session")

@@ -40,7 +40,7 @@ from tests.helpers.waiting import until
 SELF, PEER = NodeId("n1"), NodeId("n2")
 
 
-class Cluster:
+class Neighbours:
     """The resolver, the pool and the nodes of a cluster whose addresses the test changes."""
 
     def __init__(self, stack: AsyncExitStack, serve: Any) -> None:
@@ -88,12 +88,12 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(stack: AsyncExitStack, serve: Any) -> Cluster:
-    return Cluster(stack, serve)
+def cluster(stack: AsyncExitStack, serve: Any) -> Neighbours:
+    return Neighbours(stack, serve)
 
 
 @pytest.fixture
-async def peers(cluster: Cluster) -> AsyncIterator[PeerStreams]:
+async def peers(cluster: Neighbours) -> AsyncIterator[PeerStreams]:
     peers = PeerStreams(SELF, cluster, cluster)
     yield peers
     await peers.close()
@@ -103,7 +103,9 @@ def request(method: str = "m") -> InvocationRequest:
     return InvocationRequest(AddressableReference.of("T", "k"), method)
 
 
-async def test_all_calls_to_a_node_share_one_stream_that_says_who_calls(cluster: Cluster, peers: PeerStreams) -> None:
+async def test_all_calls_to_a_node_share_one_stream_that_says_who_calls(
+    cluster: Neighbours, peers: PeerStreams
+) -> None:
     endpoint = await cluster.add(PEER)
     results = await asyncio.gather(*(peers.invoke(PEER, request(), attempts=n) for n in range(10)))
     assert results == [f"(default:n1) {n}" for n in range(10)]
@@ -119,7 +121,7 @@ async def test_a_node_that_nobody_knows_is_not_found(peers: PeerStreams) -> None
 
 
 async def test_a_node_that_has_moved_is_called_at_its_new_address(
-    cluster: Cluster,
+    cluster: Neighbours,
     peers: PeerStreams,
 ) -> None:
     old = await cluster.add(PEER)
@@ -135,7 +137,7 @@ async def test_a_node_that_has_moved_is_called_at_its_new_address(
 
 
 async def test_forwarded_calls_follow_a_node_that_has_moved(
-    cluster: Cluster, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
+    cluster: Neighbours, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("orbit_lite.node.services.actors.peers.monotonic", itertools.count().__next__)  # seconds pass
     call, endpoints = write_call(request().reference, "m", "[]"), []
@@ -146,7 +148,7 @@ async def test_forwarded_calls_follow_a_node_that_has_moved(
 
 
 async def test_forwarded_calls_do_not_go_to_a_forgotten_node(
-    cluster: Cluster, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
+    cluster: Neighbours, peers: PeerStreams, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("orbit_lite.node.services.actors.peers._FRESH", 3600.0)
     call = write_call(request().reference, "m", "[]")
@@ -159,7 +161,7 @@ async def test_forwarded_calls_do_not_go_to_a_forgotten_node(
 
 
 @pytest.mark.usefixtures("idle_time")
-async def test_a_message_that_is_passed_on_without_a_limit_has_the_nodes(cluster: Cluster) -> None:
+async def test_a_message_that_is_passed_on_without_a_limit_has_the_nodes(cluster: Neighbours) -> None:
     """Orbit-RS's messages carry no time limit."""
     await cluster.add(PEER)
     peers = PeerStreams(SELF, cluster, cluster, ActorConfig(invocation_timeout=0.05))
@@ -169,12 +171,12 @@ async def test_a_message_that_is_passed_on_without_a_limit_has_the_nodes(cluster
 
 
 async def test_calls_to_a_node_that_the_cluster_gives_up_do_not_wait_for_their_time_limit(
-    cluster: Cluster,
+    cluster: Neighbours,
     serve: Any,
 ) -> None:
     """The node may be frozen: then its connections look alive."""
 
-    class Waiting(Cluster):
+    class Waiting(Neighbours):
         async def handle(self, request: InvocationRequest, **options: Any) -> JsonText:
             return await super().handle(request, source=SELF)
 
@@ -192,7 +194,7 @@ async def test_calls_to_a_node_that_the_cluster_gives_up_do_not_wait_for_their_t
         await peers.close()
 
 
-async def test_a_forgotten_node_may_come_back(cluster: Cluster, peers: PeerStreams) -> None:
+async def test_a_forgotten_node_may_come_back(cluster: Neighbours, peers: PeerStreams) -> None:
     await cluster.add(PEER)
     peers.forget(PEER)
     for _ in range(2):
@@ -218,7 +220,7 @@ async def test_a_transaction_stops_waiting_for_a_connection_to_a_node_that_is_go
         await peers.close()
 
 
-async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Cluster, peers: PeerStreams) -> None:
+async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Neighbours, peers: PeerStreams) -> None:
     service = cluster.services[await cluster.add(PEER)]
     waiting = asyncio.create_task(peers.invoke(PEER, request("wait")))
     await until(lambda: service.in_flight == 1)
@@ -231,7 +233,7 @@ async def test_closing_ends_all_streams_and_refuses_new_calls(cluster: Cluster, 
     await until(lambda: service.in_flight == 0)
 
 
-async def test_streams_run_over_the_connections_of_a_pool(cluster: Cluster) -> None:
+async def test_streams_run_over_the_connections_of_a_pool(cluster: Neighbours) -> None:
     endpoint = await cluster.add(PEER)
     async with ConnectionPool() as pool:
         peers = PeerStreams(SELF, cluster, pool)
@@ -244,10 +246,10 @@ async def test_streams_run_over_the_connections_of_a_pool(cluster: Cluster) -> N
         await until(lambda: pool.channel(endpoint).open_streams == 0)
 
 
-async def test_the_trace_of_a_call_goes_on_with_the_calls_that_it_makes(cluster: Cluster, serve: Any) -> None:
+async def test_the_trace_of_a_call_goes_on_with_the_calls_that_it_makes(cluster: Neighbours, serve: Any) -> None:
     seen: list[Metadata] = []
 
-    class Looking(Cluster):
+    class Looking(Neighbours):
         async def handle(self, request: InvocationRequest, **options: Any) -> JsonText:
             context = current_call()
             assert context is not None
@@ -268,7 +270,7 @@ async def test_the_trace_of_a_call_goes_on_with_the_calls_that_it_makes(cluster:
     ("method", "call_id", "expected"), [("get", "1", False), ("get", "@1", True), ("$prepare", "", True)]
 )
 async def test_scheduled_calls_and_two_phase_commit_are_critical(
-    cluster: Cluster, peers: PeerStreams, serve: Any, *, method: str, call_id: str, expected: bool
+    cluster: Neighbours, peers: PeerStreams, serve: Any, *, method: str, call_id: str, expected: bool
 ) -> None:
     class Telling(ActorsService):
         async def invoke(self, data: bytes) -> bytes:  # type: ignore[override]
@@ -280,7 +282,7 @@ async def test_scheduled_calls_and_two_phase_commit_are_critical(
     await peers.invoke(PEER, replace(request(method), call_id=call_id))
 
 
-async def test_metadata_that_cannot_be_sent_does_not_count_against_the_node(cluster: Cluster) -> None:
+async def test_metadata_that_cannot_be_sent_does_not_count_against_the_node(cluster: Neighbours) -> None:
     endpoint = await cluster.add(PEER)
     async with ConnectionPool() as pool:
         peer, call = ActorPeer(pool.channel(endpoint)), write_call(request().reference, "m", "[]")

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from orbit_lite import DurableList
-from orbit_lite.actors import ActorRegistry, ActorSystem, actor
+from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.errors import (
@@ -34,6 +34,7 @@ from orbit_lite.services import ActorsService, TransactionsService
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_proto.orbit import lite
 from tests.helpers.bank import Balance, Funds
+from tests.helpers.systems import FixedHomes, make_system
 
 if TYPE_CHECKING:
     pass
@@ -96,40 +97,16 @@ class Diary:
         return await self.lines.slice(0, 10)
 
 
-class Homes:
+class Homes(FixedHomes):
     """The directory of a node: actors whose names begin with its number live there."""
 
     urls: dict[NodeId, str]
 
-    def __init__(self, me: NodeId) -> None:
-        self._me = me
-
-    def permit(self) -> int:
-        return 1
-
-    def epoch_of(self, reference: AddressableReference) -> int | None:
-        return 1 if self._home(reference) == self._me else None
-
-    def _home(self, reference: AddressableReference) -> NodeId:
+    def home_of(self, reference: AddressableReference) -> NodeId:
         return NodeId(f"node-{str(reference.key)[0]}")
 
     async def resolve_node(self, node_id: NodeId) -> str:
         return self.urls[node_id]
-
-    def known_home(self, reference: AddressableReference) -> NodeId | None:
-        return self._home(reference)
-
-    async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        return self._home(addressable)
-
-    async def refresh(self, reference: AddressableReference | None = None) -> None:
-        """Do nothing: both nodes agree."""
-
-    async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """Do nothing: homes are fixed."""
-
-    def awaited(self, addressable_type: str) -> str | None:
-        return None
 
 
 class Bank:
@@ -161,21 +138,12 @@ async def bank(serve, stack: AsyncExitStack) -> AsyncIterator[Bank]:
         node_id = NodeId(name)
         homes: Any = Homes(node_id)
         pool = await stack.enter_async_context(ConnectionPool(metadata={CLUSTER_METADATA: "bank"}))
-        registry = ActorRegistry()
-        registry.register(Account)
-        registry.register(Diary)
         peers = PeerStreams(node_id, homes, pool)
         stack.push_async_callback(peers.close)
         journal = Journal(log, machine, name=name, clock=lambda: next(clock))
         stack.push_async_callback(journal.close)
-        system = ActorSystem(
-            node_id,
-            registry=registry,
-            invoker=peers,
-            directory=homes,
-            records=journal,
-            coordinators=TransactionPeers(peers, pool),
-        )
+        ports = {"invoker": peers, "directory": homes, "coordinators": TransactionPeers(peers, pool)}
+        system = make_system(Account, Diary, node_id=node_id, records=journal, **ports)
         nodes.append(await stack.enter_async_context(system))
         service = TransactionsService(system.transactions)
         server = await serve(

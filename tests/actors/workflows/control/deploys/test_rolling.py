@@ -11,6 +11,7 @@ import pytest
 from orbit_lite import OrbitClient
 from orbit_lite.cli.demo.cluster import NodeProcess
 from tests.actors.workflows.control.deploys import shop_v1, shop_v2
+from tests.helpers.programs import importing_from
 
 PATIENCE = 150
 
@@ -36,8 +37,7 @@ async def until_a_step_waits_for_an_old_node(client):
 
 @pytest.fixture(params=["raft", "postgres"])
 async def nodes(request, tmp_path):
-    path = os.pathsep.join(filter(None, [str(Path(__file__).parents[5]), os.environ.get("PYTHONPATH")]))
-    settings = {"PYTHONPATH": path, "EFFECTS": str(tmp_path / "effects")}
+    settings = importing_from(Path(__file__).parents[5]) | {"EFFECTS": str(tmp_path / "effects")}
     url = request.getfixturevalue("database_url") if request.param == "postgres" else None
     nodes = []
     try:
