@@ -1,48 +1,40 @@
-"""Fixtures for servers on loopback and channels to them, closed in the right order at the end of a test."""
+"""Servers on free ports of loopback and channels to them, as blocks and as fixtures that end with their test."""
 
-from __future__ import annotations
-
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
-from typing import Any, Protocol
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from orbit_lite.rpc import Channel, Server, ServerConfig
+from orbit_lite.rpc import Channel, Server
 
 
-class Serve(Protocol):
-    async def __call__(self, *services: Any, config: ServerConfig | None = None) -> Server: ...
+@asynccontextmanager
+async def listening(server, ssl=None):
+    """Yield the server while it listens on a free port of 127.0.0.1."""
+    async with server:
+        await server.start("127.0.0.1", 0, ssl=ssl)
+        yield server
 
 
-class Connect(Protocol):
-    async def __call__(self, *services: Any, config: ServerConfig | None = None) -> Channel: ...
+@asynccontextmanager
+async def connected_to(server, **options):
+    """Start the server, and yield a channel to it that has these options."""
+    async with listening(server), Channel("127.0.0.1", server.port, **options) as channel:
+        yield channel
 
 
 @pytest.fixture
-async def stack() -> AsyncIterator[AsyncExitStack]:
+async def stack():
     async with AsyncExitStack() as stack:
         yield stack
 
 
 @pytest.fixture
-def serve(stack: AsyncExitStack) -> Serve:
-    """Start a server for these services on a free port of 127.0.0.1."""
-
-    async def start(*services: Any, config: ServerConfig | None = None) -> Server:
-        server = await stack.enter_async_context(Server(services, config=config))
-        await server.start("127.0.0.1", 0)
-        return server
-
-    return start
+def serve(stack):
+    """Start a server for these services, and return it."""
+    return lambda *services, config=None: stack.enter_async_context(listening(Server(services, config=config)))
 
 
 @pytest.fixture
-def connect(serve: Serve, stack: AsyncExitStack) -> Connect:
+def connect(stack):
     """Start a server for these services, and return a channel to it."""
-
-    async def start(*services: Any, config: ServerConfig | None = None) -> Channel:
-        server = await serve(*services, config=config)
-        return await stack.enter_async_context(Channel("127.0.0.1", server.port))
-
-    return start
+    return lambda *services, config=None: stack.enter_async_context(connected_to(Server(services, config=config)))

@@ -25,6 +25,14 @@ class Ledger:
         self.lines = data.split(b"\n") if data else []
 
 
+class EchoingLedger(Ledger):
+    """Returns the command itself."""
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        super().apply(index, data)
+        return data
+
+
 @dataclass
 class File:
     """What a machine finds again after a crash."""

@@ -50,3 +50,11 @@ async def settle(turns=20):
     """Let everything run that can run now, without letting time pass."""
     for _ in range(turns):
         await asyncio.sleep(0)
+
+
+async def seconds_for(work):
+    """Await `work`, and return how long that took on the loop's clock. Assert on it only if that clock is not real."""
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    await work
+    return clock() - began

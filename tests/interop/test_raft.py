@@ -24,14 +24,14 @@ from orbit_lite.model import (
     LogEntry,
     NodeId,
     NodeJoin,
-    RaftCommand,
     VoteRequest,
     VoteResponse,
 )
-from orbit_lite.raft import ClusterMismatch, LogStore, PreVoteRequest, Request, Response
-from orbit_lite.raft.trust import Introduction, introduce
+from orbit_lite.raft import ClusterMismatch, PreVoteRequest, Request, Response
+from orbit_lite.raft.trust import introduce
 from orbit_lite.services import GrpcRaftTransport, start_raft_server
 from orbit_lite.storage import MemoryLogStore
+from tests.services.raft.stand_in import StandIn
 
 grpc = pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
 pytestmark = pytest.mark.server
@@ -80,14 +80,11 @@ APPEND_REQUEST = (
 # ---------------------------------------------------------------- a grpcio client
 
 
-class Node:
+class Node(StandIn):
     """Grants every vote, takes every entry."""
 
     def __init__(self) -> None:
-        self.node_id = OTHER
-        self.cluster_id = "default"
-        self.founding = ""
-        self.store: LogStore = MemoryLogStore("a store")
+        super().__init__(OTHER, "a store")
         self.core = SimpleNamespace(configuration=SimpleNamespace(voters=()), last_index=0)
         self.asked: list[Request] = []
 
@@ -97,27 +94,6 @@ class Node:
             return VoteResponse(request.term, True, OTHER)
         assert isinstance(request, AppendEntriesRequest)
         return AppendEntriesResponse(request.term, True, OTHER, request.prev_log_index + len(request.entries))
-
-    def send_state(self, machine: str, index: int) -> Any:
-        raise NotImplementedError
-
-    async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
-        raise NotImplementedError
-
-    def introduction(self) -> Introduction:
-        return Introduction(self.cluster_id, str(self.node_id), self.store.store_id, self.founding)
-
-    def admit(self, node_id: NodeId, store: str) -> None:
-        """Everybody is a member."""
-
-    def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
-        return 0, 0
-
-    async def meet(self, node_id: NodeId, store: str) -> None:
-        await self.remember_peer(node_id, store)
-
-    async def remember_peer(self, node_id: NodeId, store_id: str) -> None:
-        self.store.remember_peer(node_id, store_id)
 
 
 class Client:

@@ -9,26 +9,12 @@ from orbit_lite.raft import Configuration, HardState, Member, RaftConfig
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore
+from tests.helpers.machines import Ledger
 from tests.storage.contract import put_snapshot, snapshot_of
 
 ME, LEADER, LATER = NodeId("me"), NodeId("leader"), NodeId("later")
 FOUNDERS = Configuration("default", (Member(ME), Member(LEADER)))
 CONFIG = RaftConfig(snapshot_entries=1_000_000)
-
-
-class Ledger:
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return data
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
 
 
 def data(first: int, count: int) -> list[LogEntry]:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -22,7 +21,7 @@ from orbit_lite.errors import (
     OrbitError,
     OverloadedError,
 )
-from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, NodeId, RaftCommand, VoteRequest, VoteResponse
+from orbit_lite.model import NodeId, VoteRequest
 from orbit_lite.raft import (
     ChangeRefused,
     ClusterMismatch,
@@ -32,7 +31,6 @@ from orbit_lite.raft import (
     NotLeader,
     ProposalDropped,
     ProposalLost,
-    RaftConfig,
     RaftConsensus,
     Request,
     Response,
@@ -42,120 +40,32 @@ from orbit_lite.raft import (
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.raft.trust import check_founding
 from orbit_lite.storage import MemoryLogStore
+from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
 from tests.helpers.machines import Ledger
-from tests.helpers.raft import FAST_CONFIG
+from tests.helpers.raft import FAST_CONFIG, Lab
+from tests.helpers.waiting import until
+from tests.raft.transports import ThreeMethods
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("idle_time"), pytest.mark.repeated(by="pythons")]
 
 
-class PlainTransport:
-    """Raft's own two RPCs, to nodes in the same process."""
-
-    def __init__(self, nodes: dict[NodeId, RaftConsensus]) -> None:
-        self.nodes = nodes
-
-    async def _ask(self, target: NodeId, request: Request, *, transfer: bool = False) -> Response:
-        node = self.nodes.get(target)
-        if node is None:
-            raise NetworkError(f"{target} is down", executed=Executed.NO)
-        await asyncio.sleep(0)
-        return await node.handle(request, transfer=transfer)
-
-    async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        return await self._ask(target, request)  # type: ignore[return-value]
-
-    async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
-        return await self._ask(target, request)  # type: ignore[return-value]
-
-    async def broadcast_heartbeat(
-        self, nodes: Sequence[NodeId], request: AppendEntriesRequest
-    ) -> list[AppendEntriesResponse]:
-        return [await self.send_append_entries(node, request) for node in nodes]
-
-
-class Transport(PlainTransport):
-    """Has the RPCs of orbit-lite, too."""
-
-    async def send_transfer_vote(self, target: NodeId, request: VoteRequest) -> Any:
-        return await self._ask(target, request, transfer=True)
-
-    async def forward_proposal(self, target: NodeId, commands: Sequence[RaftCommand]) -> tuple[int, int]:
-        node = self.nodes.get(target)
-        if node is None:
-            raise NetworkError(f"{target} is down", executed=Executed.NO)
-        return await node.propose_forwarded(commands)
-
-    async def update_node_address(self, node_id: NodeId, address: str) -> None:
-        pass
-
-    async def send_pre_vote(self, target: NodeId, request: Any) -> Any:
-        return await self._ask(target, request)
-
-    send_install_snapshot = send_timeout_now = send_read_index = send_pre_vote
-
-    def fetch_state(self, target: NodeId, machine: str, index: int) -> Any:
-        raise NotImplementedError
-
-
-class Cluster:
-    """Nodes by name; `kill` leaves a node's store as it is."""
-
-    def __init__(self) -> None:
-        self.nodes: dict[NodeId, RaftConsensus] = {}
-        self.stores: dict[NodeId, Any] = {}
-        self.ledgers: dict[NodeId, Ledger] = {}
-        self.transport: Callable[[dict[NodeId, RaftConsensus]], PlainTransport] = Transport
-
-    async def start(self, count: int = 3, *, config: RaftConfig = FAST_CONFIG) -> list[RaftConsensus]:
-        names = [NodeId(f"n{number}") for number in range(1, count + 1)]
-        return [await self.add(name, names, config=config) for name in names]
-
-    async def add(
-        self, name: NodeId, names: Sequence[NodeId], *, join: bool = False, config: RaftConfig = FAST_CONFIG
-    ) -> RaftConsensus:
-        store = self.stores.setdefault(name, MemoryLogStore())
-        ledger = self.ledgers[name] = Ledger()
-        node = RaftConsensus(name, names, config, store=store, machines={"data": ledger}, join=join)
-        self.nodes[name] = node
-        await node.start(self.transport(self.nodes))
-        return node
-
-    async def kill(self, node: RaftConsensus) -> None:
-        del self.nodes[node.node_id]
-        await node.stop(hand_over=False)
-
-    async def leader(self) -> RaftConsensus:
-        while True:
-            for node in self.nodes.values():
-                if node.is_leader():
-                    return node
-            await asyncio.sleep(0.01)
+N1, N2, N3 = NAMES = [NodeId(f"n{number}") for number in (1, 2, 3)]
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[Cluster]:
-    found = Cluster()
+async def cluster() -> AsyncIterator[Lab]:
+    found = Lab(FAST_CONFIG, MemoryNetwork(delay=0))
     yield found
     await asyncio.gather(*(node.stop() for node in found.nodes.values()))
     others = asyncio.all_tasks() - {asyncio.current_task()}
     assert not [task for task in others if "raft" in repr(task)], "a task was left behind"
 
 
-async def agreed(cluster: Cluster, *, among: Sequence[RaftConsensus] = ()) -> list[bytes]:
-    """Return the ledger after every node has read."""
-    nodes = among or list(cluster.nodes.values())
-    for node in nodes:
-        await node.read(10)
-    lines = [cluster.ledgers[node.node_id].lines for node in nodes]
-    assert all(line == lines[0] for line in lines)
-    return lines[0]
-
-
-async def test_every_node_takes_proposals_and_all_apply_them(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_every_node_takes_proposals_and_all_apply_them(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     for number, node in enumerate(nodes, 1):
         assert await node.propose("data", b"from %d" % number) == b"%d" % number
-    assert await agreed(cluster) == [b"from 1", b"from 2", b"from 3"]
+    assert await cluster.agreed() == [b"from 1", b"from 2", b"from 3"]
     leaders = {node.get_leader() for node in nodes}
     assert len(leaders) == 1
     assert leaders.pop() in {node.node_id for node in nodes if node.is_leader()}
@@ -163,27 +73,26 @@ async def test_every_node_takes_proposals_and_all_apply_them(cluster: Cluster) -
     assert nodes[0].get_cluster_nodes() == sorted(node.node_id for node in nodes)
 
 
-async def test_a_single_node_is_a_cluster(cluster: Cluster) -> None:
-    [node] = await cluster.start(1)
+async def test_a_single_node_is_a_cluster(cluster: Lab) -> None:
+    [node] = await cluster.found([N1])
     assert await node.propose("data", b"x") == b"1"
     await node.read()
     with pytest.raises(TransferFailed, match="only voter"):
         await node.transfer_leadership()
 
 
-async def test_a_proposal_made_again_in_its_session_is_applied_once(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_a_proposal_made_again_in_its_session_is_applied_once(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     first = await nodes[0].propose("data", b"pay", client="c", seq=1, since=1)
     assert [await node.propose("data", b"pay", client="c", seq=1, since=1) for node in nodes] == [first] * 3
     assert await nodes[1].propose("data", b"pay", client="c", seq=2, since=1) == b"2"
-    assert await agreed(cluster) == [b"pay", b"pay"]
+    assert await cluster.agreed() == [b"pay", b"pay"]
 
 
-async def test_the_cluster_goes_on_when_its_leader_is_killed(cluster: Cluster) -> None:
-    await cluster.start()
-    leader = await cluster.leader()
+async def test_the_cluster_goes_on_when_its_leader_is_killed(cluster: Lab) -> None:
+    leader = await cluster.start(NAMES)
     await leader.propose("data", b"before")
-    await cluster.kill(leader)
+    await cluster.stop(leader.node_id)
     survivor = next(iter(cluster.nodes.values()))
     assert await survivor.propose("data", b"after", timeout=10) == b"2"
     back = await cluster.add(leader.node_id, list(cluster.stores))
@@ -191,33 +100,31 @@ async def test_the_cluster_goes_on_when_its_leader_is_killed(cluster: Cluster) -
     assert cluster.ledgers[back.node_id].lines == [b"before", b"after"]
 
 
-async def test_nothing_is_decided_without_a_majority(cluster: Cluster) -> None:
-    nodes = await cluster.start()
-    leader = await cluster.leader()
-    for node in nodes:
-        if node is not leader:
-            await cluster.kill(node)
+async def test_nothing_is_decided_without_a_majority(cluster: Lab) -> None:
+    leader = await cluster.start(NAMES)
+    for node in cluster.followers():
+        await cluster.stop(node.node_id)
     with pytest.raises((ProposalLost, NotLeader)):
         await leader.propose("data", b"lost?", timeout=0.5)
     with pytest.raises(NotLeader):
         await leader.read(0.3)
 
 
-async def test_a_cluster_that_was_stopped_goes_on_from_its_stores(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_a_cluster_that_was_stopped_goes_on_from_its_stores(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     for number in range(100):
         await nodes[0].propose("data", b"%d" % number)
     term = nodes[0].get_current_term()
     for node in nodes:
-        await cluster.kill(node)
-    nodes = await cluster.start()
-    assert await agreed(cluster) == [b"%d" % number for number in range(100)]
+        await cluster.stop(node.node_id)
+    nodes = await cluster.found(NAMES)
+    assert await cluster.agreed() == [b"%d" % number for number in range(100)]
     assert nodes[0].get_current_term() >= term
     assert any(store.load().snapshot is not None for store in cluster.stores.values())
 
 
-async def test_a_node_that_joins_catches_up_by_snapshot_and_becomes_a_voter(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_a_node_that_joins_catches_up_by_snapshot_and_becomes_a_voter(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     for number in range(100):
         await nodes[0].propose("data", b"%d" % number)
     newcomer = await cluster.add(NodeId("n4"), [], join=True)
@@ -225,13 +132,13 @@ async def test_a_node_that_joins_catches_up_by_snapshot_and_becomes_a_voter(clus
     await leader.add_node(newcomer.node_id, "http://n4:1", timeout=10)
     assert newcomer.node_id in leader.core.configuration.voters
     assert cluster.stores[newcomer.node_id].load().snapshot is not None
-    assert len(await agreed(cluster)) == 100
+    assert len(await cluster.agreed()) == 100
     await leader.remove_node(newcomer.node_id)
     assert newcomer.node_id not in leader.get_cluster_nodes()
 
 
-async def test_a_leader_that_removes_itself_hands_over(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_a_leader_that_removes_itself_hands_over(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     await leader.propose("data", b"x")
     await leader.remove_node(leader.node_id)
@@ -240,8 +147,8 @@ async def test_a_leader_that_removes_itself_hands_over(cluster: Cluster) -> None
     assert leader.node_id not in others[0].get_cluster_nodes()
 
 
-async def test_only_the_leader_changes_the_membership(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_only_the_leader_changes_the_membership(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     other = next(node for node in nodes if node is not leader)
     await other.propose("data", b"x")
@@ -252,8 +159,8 @@ async def test_only_the_leader_changes_the_membership(cluster: Cluster) -> None:
         await leader.promote(NodeId("stranger"), timeout=0.1)
 
 
-async def test_leadership_goes_where_it_is_sent(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_leadership_goes_where_it_is_sent(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     await leader.propose("data", b"x")
     target = next(node for node in nodes if node is not leader)
@@ -264,8 +171,8 @@ async def test_leadership_goes_where_it_is_sent(cluster: Cluster) -> None:
         await target.transfer_leadership(NodeId("stranger"))
 
 
-async def test_reads_after_a_transfer_see_everything(cluster: Cluster) -> None:
-    await cluster.start()
+async def test_reads_after_a_transfer_see_everything(cluster: Lab) -> None:
+    await cluster.found(NAMES)
     for number in range(10):
         leader = await cluster.leader()
         await leader.propose("data", b"%d" % number)
@@ -275,10 +182,9 @@ async def test_reads_after_a_transfer_see_everything(cluster: Cluster) -> None:
         assert cluster.ledgers[new.node_id].lines[-1] == b"%d" % number
 
 
-async def test_observers_hear_of_leaders_and_terms_in_order(cluster: Cluster) -> None:
-    names = [NodeId(f"n{number}") for number in (1, 2, 3)]
+async def test_observers_hear_of_leaders_and_terms_in_order(cluster: Lab) -> None:
     heard: list[tuple[str, object]] = []
-    node = RaftConsensus(names[0], names, FAST_CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
+    node = RaftConsensus(NAMES[0], NAMES, FAST_CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
 
     async def elected(leader: NodeId) -> None:
         await asyncio.sleep(0)
@@ -291,9 +197,8 @@ async def test_observers_hear_of_leaders_and_terms_in_order(cluster: Cluster) ->
     node.on_leader_elected(elected)
     node.on_leader_lost(lambda leader: heard.append(("lost", leader)))
     node.on_term_changed(lambda term: heard.append(("term", term)))
-    cluster.nodes[names[0]] = node
-    await node.start(Transport(cluster.nodes))
-    others = [await cluster.add(name, names) for name in names[1:]]
+    await cluster.connect(node)
+    others = [await cluster.add(name, NAMES) for name in NAMES[1:]]
     leader = await cluster.leader()
     await node.propose("data", b"x")
     await leader.transfer_leadership(next(other.node_id for other in [node, *others] if other is not leader))
@@ -307,9 +212,9 @@ async def test_observers_hear_of_leaders_and_terms_in_order(cluster: Cluster) ->
     assert leaders[-1] == ("elected", node.get_leader())
 
 
-async def test_raft_s_own_two_rpcs_are_enough_to_elect_and_replicate(cluster: Cluster) -> None:
-    cluster.transport = PlainTransport
-    nodes = await cluster.start()
+async def test_raft_s_own_two_rpcs_are_enough_to_elect_and_replicate(cluster: Lab) -> None:
+    cluster.transport = ThreeMethods
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     assert await leader.propose("data", b"x") == b"1"
     follower = next(node for node in nodes if node is not leader)
@@ -318,9 +223,9 @@ async def test_raft_s_own_two_rpcs_are_enough_to_elect_and_replicate(cluster: Cl
 
 
 async def test_a_store_that_fails_silences_its_node_and_tells_everybody(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture
+    cluster: Lab, caplog: pytest.LogCaptureFixture
 ) -> None:
-    nodes = await cluster.start()
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     await leader.propose("data", b"x")
 
@@ -341,9 +246,8 @@ async def test_a_store_that_fails_silences_its_node_and_tells_everybody(
     assert await other.propose("data", b"z", timeout=10) in {b"2", b"3"}
 
 
-async def test_a_store_that_fails_behind_its_answer_silences_its_node_too(cluster: Cluster) -> None:
-    await cluster.start()
-    leader = await cluster.leader()
+async def test_a_store_that_fails_behind_its_answer_silences_its_node_too(cluster: Lab) -> None:
+    leader = await cluster.start(NAMES)
     failed = asyncio.Event()
 
     def fail() -> None:
@@ -360,15 +264,15 @@ async def test_a_store_that_fails_behind_its_answer_silences_its_node_too(cluste
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-async def test_a_state_machine_that_raises_stops_its_node(cluster: Cluster) -> None:
-    [node] = await cluster.start(1)
+async def test_a_state_machine_that_raises_stops_its_node(cluster: Lab) -> None:
+    [node] = await cluster.found([N1])
     with pytest.raises(InternalError, match="failed at entry"):
         await node.propose("data", b"break")
     assert isinstance(node.failure, InternalError)
 
 
-async def test_a_cancelled_proposal_may_still_be_applied_and_harms_nobody(cluster: Cluster) -> None:
-    nodes = await cluster.start()
+async def test_a_cancelled_proposal_may_still_be_applied_and_harms_nobody(cluster: Lab) -> None:
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     for delay in (0, 0.0005, 0.002):
         work = asyncio.create_task(leader.propose("data", b"c"))
@@ -379,24 +283,22 @@ async def test_a_cancelled_proposal_may_still_be_applied_and_harms_nobody(cluste
     await asyncio.sleep(0)
     read.cancel()
     assert await leader.propose("data", b"d")
-    assert (await agreed(cluster))[-1] == b"d"
+    assert (await cluster.agreed())[-1] == b"d"
 
 
-async def test_stopping_fails_the_callers_that_wait(cluster: Cluster) -> None:
-    nodes = await cluster.start()
-    leader = await cluster.leader()
-    for node in nodes:
-        if node is not leader:
-            await cluster.kill(node)
+async def test_stopping_fails_the_callers_that_wait(cluster: Lab) -> None:
+    leader = await cluster.start(NAMES)
+    for node in cluster.followers():
+        await cluster.stop(node.node_id)
     work = asyncio.create_task(leader.propose("data", b"x", timeout=30))
     await asyncio.sleep(0.01)
-    await cluster.kill(leader)
+    await cluster.stop(leader.node_id)
     with pytest.raises(OrbitError):
         await work
     await leader.stop()
 
 
-async def test_impossible_arguments_are_refused_at_the_start(cluster: Cluster) -> None:
+async def test_impossible_arguments_are_refused_at_the_start(cluster: Lab) -> None:
     name = NodeId("n1")
     with pytest.raises(ConfigurationError, match="MemoryLogStore"):
         RaftConsensus(name, [name])
@@ -407,9 +309,9 @@ async def test_impossible_arguments_are_refused_at_the_start(cluster: Cluster) -
     with pytest.raises(ConfigurationError, match="was not started"):
         node.status()
     started = RaftConsensus(name, [name], FAST_CONFIG, store=MemoryLogStore(), machines={"data": Ledger()})
-    await started.start(Transport({}))
+    await MemoryNetwork().start(started)
     with pytest.raises(ConfigurationError, match="starts once"):
-        await started.start(Transport({}))
+        await MemoryNetwork().start(started)
     await started.stop()
 
 
@@ -418,28 +320,26 @@ async def test_a_store_of_another_node_is_refused_and_the_way_out_is_said() -> N
     store = MemoryLogStore()
     owner, other = NodeId("node-1"), NodeId("node-1", "shop")
     first = RaftConsensus(owner, [owner], FAST_CONFIG, store=store, machines={"data": Ledger()})
-    await first.start(Transport({}))
+    await MemoryNetwork().start(first)
     await first.stop()
     second = RaftConsensus(other, [other], FAST_CONFIG, store=store, machines={"data": Ledger()})
     with pytest.raises(ClusterMismatch, match=r"members are \(default:node-1\): \(shop:node-1\) is none .* --join"):
-        await second.start(Transport({}))
+        await MemoryNetwork().start(second)
 
 
-async def test_founders_that_name_different_nodes_give_up_instead_of_leading_apart(cluster: Cluster) -> None:
+async def test_founders_that_name_different_nodes_give_up_instead_of_leading_apart(cluster: Lab) -> None:
     """n2 names n1, n3 names both: without this check both lists could elect a leader."""
 
-    class Introducing(Transport):
+    class Introducing(MemoryTransport):
         async def _ask(self, target: NodeId, request: Request, *, transfer: bool = False) -> Response:
             sender = getattr(request, "candidate_id", None) or getattr(request, "leader_id", None)
-            if target in self.nodes and sender is not None:
-                check_founding(target, self.nodes[target].founding, self.nodes[sender].founding)
+            if target in cluster.nodes and sender is not None:
+                check_founding(target, cluster.nodes[target].founding, cluster.nodes[sender].founding)
             return await super()._ask(target, request, transfer=transfer)
 
     cluster.transport = Introducing
-    n1, n2, n3 = (NodeId(f"n{number}") for number in (1, 2, 3))
-    nodes = [await cluster.add(n2, [n1, n2]), await cluster.add(n3, [n1, n2, n3])]
-    while nodes[1].failure is None:  # noqa: ASYNC110  (n3 asks n2; n2 asks only n1, which is not there)
-        await asyncio.sleep(0.01)
+    nodes = [await cluster.add(N2, [N1, N2]), await cluster.add(N3, NAMES)]
+    await until(lambda: nodes[1].failure is not None, every=0.01)  # n3 asks n2; n2 asks only n1, which is not there
     assert isinstance(nodes[1].failure, FoundedApart)
     assert not any(node.is_leader() for node in nodes)
 
@@ -448,21 +348,21 @@ async def test_a_store_of_another_cluster_is_refused() -> None:
     name = NodeId("n1")
     store = MemoryLogStore()
     first = RaftConsensus(name, [name], FAST_CONFIG, store=store, machines={"data": Ledger()}, cluster_id="one")
-    await first.start(Transport({}))
+    await MemoryNetwork().start(first)
     await first.stop()
     second = RaftConsensus(name, [name], FAST_CONFIG, store=store, machines={"data": Ledger()}, cluster_id="two")
     with pytest.raises(ClusterMismatch, match="'one'"):
-        await second.start(Transport({}))
+        await MemoryNetwork().start(second)
 
 
 # ---------------------------------------------------------------- commands that name no client
 
 
-class LosesAnswers(Transport):
+class LosesAnswers(MemoryTransport):
     """The leader takes each forwarded command, but its first answer about the command is lost."""
 
-    def __init__(self, nodes):
-        super().__init__(nodes)
+    def __init__(self, network, node_id):
+        super().__init__(network, node_id)
         self.seen = set()
 
     async def forward_proposal(self, target, commands):
@@ -475,7 +375,7 @@ class LosesAnswers(Transport):
 
 async def test_plain_commands_count_once_through_lost_answers_and_a_change_of_leader(cluster):
     cluster.transport = LosesAnswers
-    nodes = await cluster.start()
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     await leader.propose("data", b"first")
     follower = next(node for node in nodes if node is not leader)
@@ -483,9 +383,9 @@ async def test_plain_commands_count_once_through_lost_answers_and_a_change_of_le
     proposals = asyncio.gather(*(follower.propose("data", command) for command in commands))
     while len(cluster.ledgers[leader.node_id].lines) < 2:  # noqa: ASYNC110
         await asyncio.sleep(0)
-    await cluster.kill(leader)
+    await cluster.stop(leader.node_id)
     results = await proposals
-    lines = await agreed(cluster)
+    lines = await cluster.agreed()
     assert len(lines) == 1 + len(commands)
     assert [lines[int(result) - 1] for result in results] == commands
 
@@ -502,14 +402,14 @@ async def test_plain_commands_count_once_through_lost_answers_and_a_change_of_le
     ],
 )
 async def test_errors_of_the_transport_reach_callers_as_documented_ones(cluster, error, of_proposal, of_read):
-    class Failing(Transport):
+    class Failing(MemoryTransport):
         async def forward_proposal(self, target, request):
             raise error
 
         send_read_index = forward_proposal
 
     cluster.transport = Failing
-    nodes = await cluster.start()
+    nodes = await cluster.found(NAMES)
     leader = await cluster.leader()
     await leader.propose("data", b"first")
     follower = next(node for node in nodes if node is not leader)
@@ -524,7 +424,7 @@ async def test_any_number_of_unanswered_entries_leave_room_for_heartbeats(cluste
     is_open = asyncio.Event()
     is_open.set()
 
-    class Holding(Transport):
+    class Holding(MemoryTransport):
         async def send_append_entries(self, target, request):
             if request.entries and not is_open.is_set():
                 held.append(request)
@@ -532,7 +432,7 @@ async def test_any_number_of_unanswered_entries_leave_room_for_heartbeats(cluste
             return await super().send_append_entries(target, request)
 
     cluster.transport = Holding
-    await cluster.start(config=replace(FAST_CONFIG, max_append_entries=1, max_inflight_appends=1000))
+    await cluster.found(NAMES, config=replace(FAST_CONFIG, max_append_entries=1, max_inflight_appends=1000))
     leader = await cluster.leader()
     await leader.propose("data", b"first")
     term = leader.get_current_term()
@@ -547,14 +447,14 @@ async def test_any_number_of_unanswered_entries_leave_room_for_heartbeats(cluste
 
 async def test_a_restarted_node_goes_on_in_its_session_and_loses_no_plain_command(cluster):
     for life in range(4):
-        (node,) = await cluster.start(1)
+        (node,) = await cluster.found([N1])
         for number in range(1, 141):
             assert int(await node.propose("data", b"x")) == 140 * life + number
         assert len(node._machines.sessions) == 1
-        await cluster.kill(node)
+        await cluster.stop(node.node_id)
 
 
 async def test_plain_commands_succeed_when_nodes_push_each_other_out_of_the_table(cluster):
-    nodes = await cluster.start(config=replace(FAST_CONFIG, max_sessions=1, snapshot_entries=10_000))
+    nodes = await cluster.found(NAMES, config=replace(FAST_CONFIG, max_sessions=1, snapshot_entries=10_000))
     results = await asyncio.gather(*(node.propose("data", b"x") for node in nodes * 5))
     assert sorted(map(int, results)) == list(range(1, 16))

@@ -15,51 +15,24 @@ from typing import Any
 import pytest
 
 from orbit_lite.errors import Executed, OrbitError
-from orbit_lite.model import NodeId
 from orbit_lite.raft import RaftConfig, RaftConsensus
-from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.clock import VirtualTimeLoop, run
-from orbit_lite.testing.network import MemoryNetwork
+from orbit_lite.testing.clock import run
+from tests.helpers.raft import NAMES, Lab
 
-NAMES = tuple(NodeId(name) for name in "abc")
 CONFIG = RaftConfig(snapshot_entries=25, snapshot_trailing_entries=3, snapshot_chunk_bytes=50)
 
 
-class Ledger:
-    """Remembers each command, and returns how many there are."""
-
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return b"%d" % len(self.lines)
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
-
-
-class Storm:
+class Storm(Lab):
     """A cluster with clients and faults."""
 
     def __init__(self, seed: int) -> None:
+        super().__init__(CONFIG)
         self.draw = random.Random(seed)
-        self.network = MemoryNetwork()
-        self.stores = {name: MemoryLogStore() for name in NAMES}
-        self.ledgers: dict[NodeId, Ledger] = {}
         self.acknowledged: dict[bytes, int] = {}  # with the place in the ledger that the client was told
         self.refused: set[bytes] = set()
 
-    async def start(self, name: NodeId) -> None:
-        ledger = self.ledgers[name] = Ledger()
-        node = RaftConsensus(name, NAMES, CONFIG, store=self.stores[name], machines={"data": ledger})
-        await self.network.start(node)
-
     def any_node(self) -> RaftConsensus:
-        return self.draw.choice(list(self.network.nodes.values()))
+        return self.draw.choice(list(self.nodes.values()))
 
     async def client(self, name: str) -> None:
         """Propose, in a session or without, and give up now and then; read what was acknowledged."""
@@ -85,8 +58,6 @@ class Storm:
             await asyncio.sleep(self.draw.uniform(0.0, 0.2))
 
     async def weather(self) -> None:
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualTimeLoop)
         while True:
             await asyncio.sleep(self.draw.uniform(0.1, 3.0))
             node = self.any_node()
@@ -102,11 +73,11 @@ class Storm:
                 case "restart":
                     await self.network.stop(node)
                     await asyncio.sleep(self.draw.uniform(0.0, 2.0))
-                    await self.start(node.node_id)
+                    await self.add(node.node_id)
                 case "disk":
-                    loop.work_time = self.draw.choice([0.0, 0.001, 0.05, 0.5])
+                    self.loop.work_time = self.draw.choice([0.0, 0.001, 0.05, 0.5])
                 case "jump":
-                    loop.jump(self.draw.uniform(0.0, 10.0))
+                    self.loop.jump(self.draw.uniform(0.0, 10.0))
                 case "transfer":
                     with contextlib.suppress(OrbitError):
                         await node.transfer_leadership()
@@ -116,26 +87,24 @@ class Storm:
 
     async def calm(self) -> None:
         """End all faults, and check that all nodes soon agree."""
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualTimeLoop)
-        loop.work_time = 0.0
+        self.loop.work_time = 0.0
         self.network.heal()
         for name in NAMES:
-            if name not in self.network.nodes:
-                await self.start(name)
+            if name not in self.nodes:
+                await self.add(name)
         async with asyncio.timeout(10 * CONFIG.election_timeout_max):
             await self.any_node().propose("data", b"last", client="end", seq=1, since=1)
-            for node in self.network.nodes.values():
+            for node in self.nodes.values():
                 await node.read()
 
-    def check(self) -> None:
+    def check_history(self) -> None:
         ledger = self.ledgers[NAMES[0]].lines
         assert all(other.lines == ledger for other in self.ledgers.values())
         assert len(ledger) == len(set(ledger)), "applied twice"
         assert not self.refused & set(ledger), "what was refused was applied"
         for line, place in self.acknowledged.items():
             assert ledger[place - 1] == line, "acknowledged, and not there"
-        for node in self.network.nodes.values():
+        for node in self.nodes.values():
             assert node.failure is None
             assert node.pending_proposals == 0
 
@@ -147,16 +116,13 @@ def test_acknowledged_commands_are_applied_once_and_everywhere(seed: int) -> Non
         storm = Storm(seed)
         unseen: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: unseen.append(context))
-        for name in NAMES:
-            await storm.start(name)
+        await storm.found()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(60):
                 await asyncio.gather(storm.weather(), *(storm.client(f"client {number}") for number in range(4)))
         await storm.calm()
-        storm.check()
-        for node in list(storm.network.nodes.values()):
-            await storm.network.stop(node)
-        assert asyncio.all_tasks() == {asyncio.current_task()}, "a task was left behind"
+        storm.check_history()
+        await storm.close()
         gc.collect()
         assert not unseen, "errors that nobody saw"
         return storm

@@ -31,7 +31,7 @@ from orbit_lite.raft.core.configurations import configuration_command, founding_
 from orbit_lite.raft.core.messages import Outgoing, Response
 from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.clock import run
+from orbit_lite.testing.clock import run, virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.helpers.machines import Ledger
 from tests.helpers.raft import CONFIG, NAMES, PATIENCE, Lab, in_virtual_time
@@ -492,27 +492,25 @@ async def test_snapshots_in_a_row_end_with_the_newest(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("step", range(40))
-def test_an_own_snapshot_never_replaces_a_newer_one(step: int) -> None:
+@virtual_time
+async def test_an_own_snapshot_never_replaces_a_newer_one(step: int) -> None:
     """At whatever moment it is taken while the leader's is being installed."""
 
-    async def scenario() -> None:
-        lab = Lab()
-        follower = await lab.add(NAMES[0])
-        lab.loop.work_time = 0.01
-        meta, data = snapshot_of(50, 2)
-        installing = asyncio.create_task(follower.handle(InstallSnapshotRequest(2, NAMES[1], meta, 0, data)))
-        await asyncio.sleep(step * 0.001)
-        with contextlib.suppress(OrbitError):
-            await follower.take_snapshot()
-        await installing
-        await asyncio.sleep(0.1)
-        assert follower.failure is None
-        stored = lab.stores[NAMES[0]].load()
-        assert stored.snapshot == meta
-        assert len(lab.ledgers[NAMES[0]].lines) == 50
-        await lab.close()
-
-    run(scenario())
+    lab = Lab()
+    follower = await lab.add(NAMES[0])
+    lab.loop.work_time = 0.01
+    meta, data = snapshot_of(50, 2)
+    installing = asyncio.create_task(follower.handle(InstallSnapshotRequest(2, NAMES[1], meta, 0, data)))
+    await asyncio.sleep(step * 0.001)
+    with contextlib.suppress(OrbitError):
+        await follower.take_snapshot()
+    await installing
+    await asyncio.sleep(0.1)
+    assert follower.failure is None
+    stored = lab.stores[NAMES[0]].load()
+    assert stored.snapshot == meta
+    assert len(lab.ledgers[NAMES[0]].lines) == 50
+    await lab.close()
 
 
 @in_virtual_time
@@ -699,37 +697,33 @@ def test_a_node_that_was_not_started_has_no_metrics() -> None:
     assert not RaftConsensus(NAMES[0], NAMES, store=MemoryLogStore()).samples()
 
 
-def test_a_caller_that_learns_its_index_just_as_the_node_fails_gets_the_failure_at_once() -> None:
-    async def main() -> None:
-        node = RaftConsensus(NAMES[0], NAMES[:1], CONFIG, store=MemoryLogStore())
-        await MemoryNetwork().start(node)
-        await node.read()
-        driver, index = node._running(), node.applied_index + 1
-        node.fail(StoreFailed("the disk is full"))
-        for late in (driver.replica.until(index), driver.proposals.wait(1, index, applied=index - 1)):
-            assert late.done()
-            assert late.exception() is node.failure
-        await node.stop()
-
-    run(main())
+@virtual_time
+async def test_a_caller_that_learns_its_index_just_as_the_node_fails_gets_the_failure_at_once() -> None:
+    node = RaftConsensus(NAMES[0], NAMES[:1], CONFIG, store=MemoryLogStore())
+    await MemoryNetwork().start(node)
+    await node.read()
+    driver, index = node._running(), node.applied_index + 1
+    node.fail(StoreFailed("the disk is full"))
+    for late in (driver.replica.until(index), driver.proposals.wait(1, index, applied=index - 1)):
+        assert late.done()
+        assert late.exception() is node.failure
+    await node.stop()
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_a_node_that_its_cluster_refuses_does_not_deny_a_proposal_under_way(is_leader: bool) -> None:
-    async def main() -> None:
-        lab = Lab()
-        leader = await lab.start()
-        await lab.check()
-        node = leader if is_leader else lab.followers()[0]
-        proposal = asyncio.create_task(node.propose("data", b"under way"))
-        await asyncio.sleep(lab.network.delay * (1.5 if is_leader else 2.5))  # another member has the entry
-        assert node.pending_proposals
-        node.fail(ClusterMismatch("the node belongs to another cluster"))
-        with pytest.raises(OrbitError, match="another cluster") as failed:
-            await proposal
-        await lab.network.stop(node)
-        assert b"under way" in await lab.check()
-        assert failed.value.executed is Executed.MAYBE
-        await lab.close()
-
-    run(main())
+@virtual_time
+async def test_a_node_that_its_cluster_refuses_does_not_deny_a_proposal_under_way(is_leader: bool) -> None:
+    lab = Lab()
+    leader = await lab.start()
+    await lab.check()
+    node = leader if is_leader else lab.followers()[0]
+    proposal = asyncio.create_task(node.propose("data", b"under way"))
+    await asyncio.sleep(lab.network.delay * (1.5 if is_leader else 2.5))  # another member has the entry
+    assert node.pending_proposals
+    node.fail(ClusterMismatch("the node belongs to another cluster"))
+    with pytest.raises(OrbitError, match="another cluster") as failed:
+        await proposal
+    await lab.network.stop(node)
+    assert b"under way" in await lab.check()
+    assert failed.value.executed is Executed.MAYBE
+    await lab.close()

@@ -14,8 +14,9 @@ from orbit_lite.raft import NotLeader, RaftConfig, Role, TimeoutNowRequest, Tran
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.waiting import seconds_for
 from tests.laws.members.deployment import Journal
-from tests.raft.departing import cluster, seconds_for
+from tests.raft.departing import cluster
 
 pytestmark = pytest.mark.pypy
 

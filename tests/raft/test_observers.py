@@ -10,7 +10,8 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft.observers import Observers
-from orbit_lite.testing.clock import run
+from orbit_lite.testing.clock import virtual_time
+from tests.helpers.waiting import settle
 
 A, B = NodeId("a"), NodeId("b")
 
@@ -21,11 +22,6 @@ async def observers() -> AsyncIterator[Observers]:
     made.start()
     yield made
     await made.close()
-
-
-async def settle() -> None:
-    for _ in range(20):
-        await asyncio.sleep(0)
 
 
 async def test_sync_and_async_callbacks_hear_of_everything_in_order(observers: Observers) -> None:
@@ -125,25 +121,23 @@ async def test_events_without_callbacks_take_no_room(observers: Observers) -> No
     assert not heard
 
 
-def test_the_log_names_a_slow_callback_once_it_holds_up_another(caplog: pytest.LogCaptureFixture) -> None:
+@virtual_time
+async def test_the_log_names_a_slow_callback_once_it_holds_up_another(caplog: pytest.LogCaptureFixture) -> None:
     async def do_slow_work(leader: NodeId) -> None:
         await asyncio.sleep(100)
 
-    async def scenario() -> None:
-        observers, lost = Observers(), []
-        observers.start()
-        observers.on_leader_elected.append(do_slow_work)
-        observers.on_leader_lost.append(lost.append)
-        observers.leader_elected(A)
-        await asyncio.sleep(50)
-        assert not caplog.records
-        observers.leader_lost(A)
-        await asyncio.sleep(5)
-        assert "do_slow_work" in caplog.text
-        assert not lost
-        await asyncio.sleep(100)
-        assert lost == [A]
-        assert len(caplog.records) == 1
-        await observers.close()
-
-    run(scenario())
+    observers, lost = Observers(), []
+    observers.start()
+    observers.on_leader_elected.append(do_slow_work)
+    observers.on_leader_lost.append(lost.append)
+    observers.leader_elected(A)
+    await asyncio.sleep(50)
+    assert not caplog.records
+    observers.leader_lost(A)
+    await asyncio.sleep(5)
+    assert "do_slow_work" in caplog.text
+    assert not lost
+    await asyncio.sleep(100)
+    assert lost == [A]
+    assert len(caplog.records) == 1
+    await observers.close()

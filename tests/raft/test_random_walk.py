@@ -6,16 +6,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit_lite.model import LogEntry, NodeId, RaftCommand
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, ProposalDropped, RaftConfig, Role, TransferFailed
 from orbit_lite.raft.core.messages import Ready
-
-if TYPE_CHECKING:
-    from tests.raft.cores import Cluster
+from tests.raft.cores import Cluster
 
 STEPS = 400
 

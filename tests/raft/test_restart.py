@@ -10,10 +10,11 @@ from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCo
 from orbit_lite.raft import Configuration, Member, NotLeader, RaftConsensus
 from orbit_lite.raft.core.configurations import encode_configuration
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.clock import run
+from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.machines import Ledger
 from tests.laws.members.cluster import known_stores
-from tests.raft.stores import CONFIG, FOUNDERS, LATER, LEADER, ME, Ledger, data, store_of
+from tests.raft.stores import CONFIG, FOUNDERS, LATER, LEADER, ME, data, store_of
 
 
 async def begun(store: MemoryLogStore, ledger: Ledger) -> RaftConsensus:
@@ -22,26 +23,24 @@ async def begun(store: MemoryLogStore, ledger: Ledger) -> RaftConsensus:
     return node
 
 
-def test_entries_that_arrive_while_a_long_log_is_replayed_are_applied_after_it() -> None:
+@virtual_time
+async def test_entries_that_arrive_while_a_long_log_is_replayed_are_applied_after_it() -> None:
     """The entries after a snapshot are applied in several turns, and a leader does not wait for that."""
     replayed, more = 50_000, 10
 
-    async def scenario() -> None:
-        ledger = Ledger()
-        node = await begun(store_of(data(2, replayed), with_snapshot=True), ledger)
-        for entry in data(2 + replayed, more):
-            request = AppendEntriesRequest(1, LEADER, entry.index - 1, 1, (entry,), entry.index)
-            answer = await node.handle(request)
-            assert isinstance(answer, AppendEntriesResponse)
-            assert answer.success
-            assert len(ledger.lines) < replayed, "the replay was over before this came: make it longer"
-        while len(ledger.lines) < replayed + more and node.failure is None:  # noqa: ASYNC110
-            await asyncio.sleep(0)
-        assert node.failure is None
-        assert ledger.lines == [b"%d" % index for index in range(2, 2 + replayed + more)]
-        await node.stop()
-
-    run(scenario())
+    ledger = Ledger()
+    node = await begun(store_of(data(2, replayed), with_snapshot=True), ledger)
+    for entry in data(2 + replayed, more):
+        request = AppendEntriesRequest(1, LEADER, entry.index - 1, 1, (entry,), entry.index)
+        answer = await node.handle(request)
+        assert isinstance(answer, AppendEntriesResponse)
+        assert answer.success
+        assert len(ledger.lines) < replayed, "the replay was over before this came: make it longer"
+    while len(ledger.lines) < replayed + more and node.failure is None:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    assert node.failure is None
+    assert ledger.lines == [b"%d" % index for index in range(2, 2 + replayed + more)]
+    await node.stop()
 
 
 async def test_a_replayed_configuration_forgets_no_peer_that_a_later_one_names() -> None:

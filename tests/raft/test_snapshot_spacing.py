@@ -13,8 +13,9 @@ from orbit_lite.services import GrpcRaftTransport
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, changes, kept
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.machines import Ledger
 from tests.raft.cores import configuration, snapshot_meta
-from tests.raft.stores import LEADER, ME, Ledger, data, store_of
+from tests.raft.stores import LEADER, ME, data, store_of
 
 #: What a command of `Table.write` counts in the log.
 ENTRY_BYTES = 280

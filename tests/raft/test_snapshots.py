@@ -17,18 +17,19 @@ from orbit_lite.raft.machines import Machines
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.machines import Ledger
 from tests.storage.contract import snapshot_of
 
 ME, LEADER = NodeId("me"), NodeId("leader")
 
 
-class Slow:
+class Slow(Ledger):
     """A ledger whose snapshot is written when the test allows it."""
 
     snapshot_is_frozen = True
 
     def __init__(self) -> None:
-        self.lines: list[bytes] = []
+        super().__init__()
         self.asked = threading.Event()
         self.allowed = threading.Event()
         self.thread = ""
@@ -45,9 +46,6 @@ class Slow:
         self.asked.set()
         assert self.allowed.wait(30)
         yield b"\n".join(lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
 
 
 @pytest.fixture

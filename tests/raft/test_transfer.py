@@ -28,135 +28,108 @@ from orbit_lite.raft import (
     transfer,
 )
 from orbit_lite.raft.pieces import SizedPieces, StatePiece
-from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing.clock import run
+from orbit_lite.testing.clock import run, virtual_time
 from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
-from tests.helpers.machines import Book, File
+from tests.helpers.machines import Book, File, Ledger
+from tests.helpers.raft import NAMES, A, B, C, Lab
+from tests.raft.transports import AskingTransport
 
-A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
 CONFIG = RaftConfig(snapshot_trailing_entries=0)
 
 
-class Shop:
-    """Three nodes, each with a store, and a book with its file."""
+class Shop(Lab):
+    """Members whose machines are books, each with its file."""
+
+    machine = "book"
 
     def __init__(self, config: RaftConfig = CONFIG, kind: type[Book] = Book) -> None:
+        super().__init__(config)
         self.kind = kind
-        self.network = MemoryNetwork()
-        self.config = config
-        self.stores = {name: MemoryLogStore() for name in NAMES}
         self.files = {name: File() for name in NAMES}
-        self.books: dict[NodeId, Book] = {}
+        self.books = self.ledgers
 
-    async def start(self, name: NodeId, *, founders: tuple[NodeId, ...] = NAMES, join: bool = False) -> RaftConsensus:
-        book = self.books[name] = Book(self.files[name])
-        node = RaftConsensus(name, founders, self.config, store=self.stores[name], machines={"book": book}, join=join)
-        await self.network.start(node)
-        return node
+    def new_ledger(self, name: NodeId) -> Book:
+        return self.kind(self.files[name])
 
-    async def stop(self, *names: NodeId) -> None:
-        for name in names:
-            await self.network.stop(self.network.nodes[name])
-
-    async def open(self) -> list[RaftConsensus]:
-        return [await self.start(name) for name in NAMES]
-
-
-def test_a_snapshot_has_no_large_state_and_the_log_is_cut_only_behind_its_file() -> None:
-    async def scenario() -> None:
-        shop = Shop()
-        node = await shop.start(A, founders=(A,))
-        await node.propose("book", b"x" * 10_000)
-        assert shop.files[A].index == 0
-        meta = await node.take_snapshot()
-        assert meta is not None
-        assert meta.size < 100
-        assert shop.files[A].index == meta.index
-        assert node.core.first_index == meta.index + 1
-        await node.propose("book", b"y")
-        await shop.stop(A)
-
-        node = await shop.start(A, founders=(A,))
-        await node.read()
-        assert shop.books[A].lines == [b"x" * 10_000, b"y"]
-        await shop.stop(A)
-
-    run(scenario())
-
-
-def test_a_file_that_cannot_be_written_stops_the_node_before_the_log_is_cut() -> None:
-    async def scenario() -> None:
-        shop = Shop()
-        node = await shop.start(A, founders=(A,))
-        await node.propose("book", b"x")
-        shop.books[A].sync = [].pop  # type: ignore[method-assign]
-        with pytest.raises(InternalError, match="failed to write its file"):
+    async def take_snapshots(self) -> None:
+        for node in self.nodes.values():
+            await node.read()
             await node.take_snapshot()
-        assert shop.stores[A].load().snapshot is None
-        await shop.stop(A)
 
-    run(scenario())
+
+@virtual_time
+async def test_a_snapshot_has_no_large_state_and_the_log_is_cut_only_behind_its_file() -> None:
+    shop = Shop()
+    node = await shop.add(A, founders=(A,))
+    await node.propose("book", b"x" * 10_000)
+    assert shop.files[A].index == 0
+    meta = await node.take_snapshot()
+    assert meta is not None
+    assert meta.size < 100
+    assert shop.files[A].index == meta.index
+    assert node.core.first_index == meta.index + 1
+    await node.propose("book", b"y")
+    await shop.stop(A)
+
+    node = await shop.add(A, founders=(A,))
+    await node.read()
+    assert shop.books[A].lines == [b"x" * 10_000, b"y"]
+    await shop.stop(A)
+
+
+@virtual_time
+async def test_a_file_that_cannot_be_written_stops_the_node_before_the_log_is_cut() -> None:
+    shop = Shop()
+    node = await shop.add(A, founders=(A,))
+    await node.propose("book", b"x")
+    shop.books[A].sync = [].pop  # type: ignore[method-assign]
+    with pytest.raises(InternalError, match="failed to write its file"):
+        await node.take_snapshot()
+    assert shop.stores[A].load().snapshot is None
+    await shop.stop(A)
 
 
 @pytest.mark.parametrize("kept", [0, 3])
-def test_a_member_that_lost_its_file_gets_the_state_from_another(kept: int) -> None:
+@virtual_time
+async def test_a_member_that_lost_its_file_gets_the_state_from_another(kept: int) -> None:
     """kept: the last entry in the file; 0: it is gone."""
 
-    async def scenario() -> None:
-        shop = Shop()
-        one, *_ = await shop.open()
-        for line in (b"1", b"2", b"3"):
-            await one.propose("book", line)
-        for node in shop.network.nodes.values():
-            await node.read()
-            await node.take_snapshot()
-        await shop.stop(C)
-        await one.propose("book", b"4")
-        shop.files[C] = File(kept, (b"1",) if kept else ())
-        node = await shop.start(C)
-        assert node.applied_index == 0
-        assert await node.propose("book", b"5") == b"5"
-        assert shop.books[C].lines == [b"1", b"2", b"3", b"4", b"5"]
-        assert node.lacks == ""
-        await shop.stop(*NAMES)
-
-    run(scenario())
+    shop = Shop()
+    one, *_ = await shop.found()
+    for line in (b"1", b"2", b"3"):
+        await one.propose("book", line)
+    await shop.take_snapshots()
+    await shop.stop(C)
+    await one.propose("book", b"4")
+    shop.files[C] = File(kept, (b"1",) if kept else ())
+    node = await shop.add(C)
+    assert node.applied_index == 0
+    assert await node.propose("book", b"5") == b"5"
+    assert shop.books[C].lines == [b"1", b"2", b"3", b"4", b"5"]
+    assert node.lacks == ""
+    await shop.stop(*NAMES)
 
 
-def test_a_node_that_joins_gets_a_state_of_before_the_log() -> None:
-    async def scenario() -> None:
-        shop = Shop()
-        one = await shop.start(A, founders=(A,))
-        for number in range(5):
-            await one.propose("book", b"%d" % number)
-        await one.take_snapshot()
-        await one.propose("book", b"behind")
-        two = await shop.start(B, founders=(), join=True)
-        await one.add_node(B)
-        await two.read()
-        assert shop.books[B].lines == shop.books[A].lines
-        await shop.stop(A, B)
-
-    run(scenario())
+@virtual_time
+async def test_a_node_that_joins_gets_a_state_of_before_the_log() -> None:
+    shop = Shop()
+    one = await shop.add(A, founders=(A,))
+    for number in range(5):
+        await one.propose("book", b"%d" % number)
+    await one.take_snapshot()
+    await one.propose("book", b"behind")
+    two = await shop.add(B, founders=(), join=True)
+    await one.add_node(B)
+    await two.read()
+    assert shop.books[B].lines == shop.books[A].lines
+    await shop.stop(A, B)
 
 
-class Asking(MemoryTransport):
-    """Can ask members who they are, and gives no state while `is_blocked`."""
+class Asking(AskingTransport):
+    """Gives no state while `is_blocked`."""
 
     is_blocked = True
-
-    async def ask_who(self, target: NodeId) -> Introduction:
-        async def who(node: RaftConsensus) -> Introduction:
-            return node.introduction()
-
-        return await self._network.carry(self._node_id, target, who)
-
-    def heard_from(self, target: NodeId) -> None:
-        return None
-
-    async def ask_around(self) -> tuple[()]:
-        return ()
 
     async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         if self.is_blocked:
@@ -167,7 +140,8 @@ class Asking(MemoryTransport):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_busy", [False, True])
-def test_a_node_gets_no_vote_before_it_has_the_whole_state(is_busy: bool) -> None:
+@virtual_time
+async def test_a_node_gets_no_vote_before_it_has_the_whole_state(is_busy: bool) -> None:
     """Otherwise the nodes that have it could leave the cluster. In a busy cluster it never has the latest entry."""
 
     async def write(node: RaftConsensus) -> None:
@@ -175,50 +149,37 @@ def test_a_node_gets_no_vote_before_it_has_the_whole_state(is_busy: bool) -> Non
             await node.propose("book", b"y")
             await asyncio.sleep(0.04)
 
-    async def scenario() -> None:
-        shop = Shop()
-        transports = {name: Asking(shop.network, name) for name in (A, B)}
-        nodes = [
-            RaftConsensus(
-                name, (A,)[:founds], CONFIG, store=shop.stores[name], machines={"book": Book(File())}, join=not founds
-            )
-            for name, founds in ((A, 1), (B, 0))
-        ]
-        for node in nodes:
-            shop.network.nodes[node.node_id] = node
-            await node.start(transports[node.node_id])
-        one, two = nodes
-        await one.propose("book", b"x")
-        await one.take_snapshot()
-        shop.network.delay = 0.05
-        writer = asyncio.create_task(write(one))
-        with pytest.raises(ChangeRefused, match=r"state yet: no member sends it the state of 'book'.*blocked"):
-            await one.add_node(B, timeout=10.0)
-        assert one.core.configuration.learners == {B}
-        transports[B].is_blocked = False
-        await one.promote(B)
-        assert not two.lacks
-        assert writer.cancel() == is_busy
-        await shop.stop(A, B)
-
-    run(scenario())
+    shop = Shop()
+    transports = {name: Asking(shop.network, name) for name in (A, B)}
+    one = await shop.add(A, (A,), transport=transports[A])
+    two = await shop.add(B, (), transport=transports[B], join=True)
+    await one.propose("book", b"x")
+    await one.take_snapshot()
+    shop.network.delay = 0.05
+    writer = asyncio.create_task(write(one))
+    with pytest.raises(ChangeRefused, match=r"state yet: no member sends it the state of 'book'.*blocked"):
+        await one.add_node(B, timeout=10.0)
+    assert one.core.configuration.learners == {B}
+    transports[B].is_blocked = False
+    await one.promote(B)
+    assert not two.lacks
+    assert writer.cancel() == is_busy
+    await shop.stop(A, B)
 
 
-def test_a_cluster_of_one_says_that_only_a_backup_helps() -> None:
-    async def scenario() -> None:
-        shop = Shop()
-        node = await shop.start(A, founders=(A,))
-        await node.propose("book", b"x")
-        await node.take_snapshot()
-        await shop.stop(A)
-        shop.files[A] = File()
-        node = await shop.start(A, founders=(A,))
-        with pytest.raises(StoreCorrupt, match=r"'book' has lost entries up to \d.*Restore a backup"):
-            await node.read()
-        assert isinstance(node.failure, StoreCorrupt)
-        await shop.stop(A)
-
-    run(scenario())
+@virtual_time
+async def test_a_cluster_of_one_says_that_only_a_backup_helps() -> None:
+    shop = Shop()
+    node = await shop.add(A, founders=(A,))
+    await node.propose("book", b"x")
+    await node.take_snapshot()
+    await shop.stop(A)
+    shop.files[A] = File()
+    node = await shop.add(A, founders=(A,))
+    with pytest.raises(StoreCorrupt, match=r"'book' has lost entries up to \d.*Restore a backup"):
+        await node.read()
+    assert isinstance(node.failure, StoreCorrupt)
+    await shop.stop(A)
 
 
 class Faulty(MemoryTransport):
@@ -236,21 +197,15 @@ class Faulty(MemoryTransport):
 
 async def robbed(shop: Shop, change: Callable[[NodeId, StatePiece], StatePiece | None]) -> RaftConsensus:
     """Let C lose its file, and start it again on a transport that changes the pieces on their way."""
-    one, *_ = await shop.open()
+    one, *_ = await shop.found()
     for line in (b"1", b"2"):
         await one.propose("book", line)
-    for node in shop.network.nodes.values():
-        await node.read()
-        await node.take_snapshot()
+    await shop.take_snapshots()
     await shop.stop(C)
     shop.files[C] = File()
-    book = shop.books[C] = shop.kind(shop.files[C])
-    node = RaftConsensus(C, NAMES, shop.config, store=shop.stores[C], machines={"book": book})
     transport = Faulty(shop.network, C)
     transport.change = change
-    shop.network.nodes[C] = node
-    await node.start(transport)
-    return node
+    return await shop.add(C, transport=transport)
 
 
 @pytest.mark.parametrize(
@@ -262,24 +217,22 @@ async def robbed(shop: Shop, change: Callable[[NodeId, StatePiece], StatePiece |
     ],
     ids=["damaged", "cut off", "too old"],
 )
-def test_a_state_that_does_not_arrive_whole_is_asked_of_another_member(
+@virtual_time
+async def test_a_state_that_does_not_arrive_whole_is_asked_of_another_member(
     change: Callable[[StatePiece], StatePiece | None],
 ) -> None:
     shop, asked = Shop(), dict[NodeId, str]()
 
     def first_is_bad(target: NodeId, piece: StatePiece) -> StatePiece | None:
-        asked.setdefault(target, shop.network.nodes[C].lacks)
+        asked.setdefault(target, shop.nodes[C].lacks)
         return change(piece) if len(asked) == 1 else piece
 
-    async def scenario() -> None:
-        node = await robbed(shop, first_is_bad)
-        await node.read()
-        assert shop.books[C].lines == [b"1", b"2"]
-        first, _ = asked
-        assert set(asked.values()) == {f"it gets the state of 'book' from {first}"}
-        await shop.stop(*NAMES)
-
-    run(scenario())
+    node = await robbed(shop, first_is_bad)
+    await node.read()
+    assert shop.books[C].lines == [b"1", b"2"]
+    first, _ = asked
+    assert set(asked.values()) == {f"it gets the state of 'book' from {first}"}
+    await shop.stop(*NAMES)
 
 
 class Deaf(RaftConsensus):
@@ -293,59 +246,53 @@ class Deaf(RaftConsensus):
         return await super().handle(request, transfer=transfer)
 
 
-def test_a_state_that_is_ahead_of_the_log_waits_for_it() -> None:
+@virtual_time
+async def test_a_state_that_is_ahead_of_the_log_waits_for_it() -> None:
     """After a crash, it would look like the state of another log."""
 
-    async def scenario() -> None:
-        shop = Shop()
-        one, *_ = await shop.open()
-        await one.propose("book", b"1")
-        for node in shop.network.nodes.values():
-            await node.read()
-            await node.take_snapshot()
-        await shop.stop(C)
-        await one.propose("book", b"2")
-        book = Book(File())
-        deaf = Deaf(C, NAMES, CONFIG, store=shop.stores[C], machines={"book": book})
-        await shop.network.start(deaf)
-        await asyncio.sleep(10.0)
-        assert book.applied_index == 0
-        assert "it gets the state of 'book'" in deaf.lacks
-        deaf.is_deaf = False
-        await deaf.read()
-        assert book.lines == [b"1", b"2"]
-        await shop.stop(*NAMES)
-
-    run(scenario())
+    shop = Shop()
+    one, *_ = await shop.found()
+    await one.propose("book", b"1")
+    await shop.take_snapshots()
+    await shop.stop(C)
+    await one.propose("book", b"2")
+    book = Book(File())
+    deaf = Deaf(C, NAMES, CONFIG, store=shop.stores[C], machines={"book": book})
+    await shop.network.start(deaf)
+    await asyncio.sleep(10.0)
+    assert book.applied_index == 0
+    assert "it gets the state of 'book'" in deaf.lacks
+    deaf.is_deaf = False
+    await deaf.read()
+    assert book.lines == [b"1", b"2"]
+    await shop.stop(*NAMES)
 
 
-def test_a_node_without_its_state_takes_part_but_holds_only_so_many_entries() -> None:
-    async def scenario() -> None:
-        shop = Shop(RaftConfig(max_uncommitted_bytes=10_000, max_append_bytes=2_000, snapshot_entries=1000))
-        is_blocked = True
-        node = await robbed(shop, lambda _, piece: None if is_blocked else piece)
-        one = shop.network.nodes[A]
-        for _ in range(100):
-            await one.propose("book", bytes(300))
-        assert "ended early" in node.lacks
-        assert node.applied_index == 0
-        assert node.get_leader() == one.get_leader()
-        held = node.core.log.wire_bytes_behind(node.core.log.base_index)
-        assert 10_000 < held < 15_000
-        with pytest.raises(ProposalDropped, match="cannot apply entries yet"):
-            await node.propose_forwarded([])
+@virtual_time
+async def test_a_node_without_its_state_takes_part_but_holds_only_so_many_entries() -> None:
+    shop = Shop(RaftConfig(max_uncommitted_bytes=10_000, max_append_bytes=2_000, snapshot_entries=1000))
+    is_blocked = True
+    node = await robbed(shop, lambda _, piece: None if is_blocked else piece)
+    one = shop.nodes[A]
+    for _ in range(100):
+        await one.propose("book", bytes(300))
+    assert "ended early" in node.lacks
+    assert node.applied_index == 0
+    assert node.get_leader() == one.get_leader()
+    held = node.core.log.wire_bytes_behind(node.core.log.base_index)
+    assert 10_000 < held < 15_000
+    with pytest.raises(ProposalDropped, match="cannot apply entries yet"):
+        await node.propose_forwarded([])
 
-        lost = asyncio.create_task(node.propose("book", b"3", timeout=60))
-        await one.propose("book", b"4")
-        is_blocked = False
-        with pytest.raises(ProposalLost, match="without its result"):
-            await lost
-        await node.read()
-        assert shop.books[C].lines == shop.books[A].lines
-        assert len(shop.books[C].lines) == 104
-        await shop.stop(*NAMES)
-
-    run(scenario())
+    lost = asyncio.create_task(node.propose("book", b"3", timeout=60))
+    await one.propose("book", b"4")
+    is_blocked = False
+    with pytest.raises(ProposalLost, match="without its result"):
+        await lost
+    await node.read()
+    assert shop.books[C].lines == shop.books[A].lines
+    assert len(shop.books[C].lines) == 104
+    await shop.stop(*NAMES)
 
 
 class Storm(Shop):
@@ -361,14 +308,14 @@ class Storm(Shop):
         for number in range(10_000):
             line = b"%d" % number
             with contextlib.suppress(OrbitError):
-                await self.draw.choice(list(self.network.nodes.values())).propose("book", line, timeout=5.0)
+                await self.draw.choice(list(self.nodes.values())).propose("book", line, timeout=5.0)
                 self.acknowledged.append(line)
             await asyncio.sleep(self.draw.uniform(0.0, 0.1))
 
     async def weather(self) -> None:
         while True:
             await asyncio.sleep(self.draw.uniform(0.1, 2.0))
-            node = self.draw.choice(list(self.network.nodes.values()))
+            node = self.draw.choice(list(self.nodes.values()))
             match self.draw.choice(["isolate", "heal", "snapshot", "crash", "crash", "loss", "loss"]):
                 case "isolate":
                     self.network.isolate(node.node_id)
@@ -386,13 +333,13 @@ class Storm(Shop):
             self.books[name].sync()  # the system has written the file by itself
         kept = replace(self.files[name])
         await self.network.stop(node)
-        others = self.network.nodes.values()
+        others = self.nodes.values()
         if is_loss and not any(other.lacks for other in others):
             self.losses += 1
             kept = File()
         self.files[name] = kept
         await asyncio.sleep(self.draw.uniform(0.0, 2.0))
-        await self.start(name)
+        await self.add(name)
 
 
 @pytest.mark.slow
@@ -400,15 +347,15 @@ class Storm(Shop):
 def test_no_acknowledged_command_is_lost_with_files(seed: int) -> None:
     async def scenario() -> Storm:
         storm = Storm(seed)
-        await storm.open()
+        await storm.found()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(25):
                 await asyncio.gather(storm.client(), storm.weather())
         storm.network.heal()
         for name in NAMES:
-            if name not in storm.network.nodes:
-                await storm.start(name)
-        for node in storm.network.nodes.values():
+            if name not in storm.nodes:
+                await storm.add(name)
+        for node in storm.nodes.values():
             await node.read(60.0)
         book = storm.books[A].lines
         assert all(other.lines == book for other in storm.books.values())
@@ -457,55 +404,50 @@ class Picky(Book):
 
 @pytest.mark.parametrize("damaged", [b"?", b"7"])
 @pytest.mark.parametrize("piece", [b"1", b"2"])
-def test_no_machine_completes_a_damaged_state_or_stops_its_node_for_one(piece: bytes, damaged: bytes) -> None:
+@virtual_time
+async def test_no_machine_completes_a_damaged_state_or_stops_its_node_for_one(piece: bytes, damaged: bytes) -> None:
     shop, faults = Shop(kind=Picky), [damaged]
 
     def change(_: NodeId, sent: StatePiece) -> StatePiece:
         return replace(sent, data=faults.pop()) if faults and sent.data == piece else sent
 
-    async def scenario() -> None:
-        node = await robbed(shop, change)
+    node = await robbed(shop, change)
+    await node.read()
+    assert (shop.books[C].lines, faults) == ([b"1", b"2"], [])
+    await shop.stop(*NAMES)
+
+
+@virtual_time
+async def test_a_node_without_room_says_so_and_goes_on_once_it_has_some() -> None:
+    shop = Shop(kind=Picky)
+    node = await robbed(shop, lambda _, piece: piece)
+    shop.books[C].is_full = True
+    await asyncio.sleep(5.0)
+    assert node.lacks == "it has no room for the state of 'book': No space left on device"
+    shop.books[C].is_full = False
+    await node.read()
+    assert shop.books[C].lines == [b"1", b"2"]
+    await shop.stop(*NAMES)
+
+
+@virtual_time
+async def test_a_machine_that_hides_a_broken_transfer_stops_its_node() -> None:
+    shop = Shop()
+    node = await robbed(shop, lambda _, piece: None if piece.checksum else piece)
+
+    def restore_pieces(index: int, pieces: Iterator[bytes]) -> None:
+        shop.books[C].applied_index = index
+        with contextlib.suppress(OrbitError):
+            list(pieces)
+
+    shop.books[C].restore_pieces = restore_pieces
+    with pytest.raises(InternalError, match="did not arrive whole"):
         await node.read()
-        assert (shop.books[C].lines, faults) == ([b"1", b"2"], [])
-        await shop.stop(*NAMES)
-
-    run(scenario())
+    await shop.stop(*NAMES)
 
 
-def test_a_node_without_room_says_so_and_goes_on_once_it_has_some() -> None:
-    async def scenario() -> None:
-        shop = Shop(kind=Picky)
-        node = await robbed(shop, lambda _, piece: piece)
-        shop.books[C].is_full = True
-        await asyncio.sleep(5.0)
-        assert node.lacks == "it has no room for the state of 'book': No space left on device"
-        shop.books[C].is_full = False
-        await node.read()
-        assert shop.books[C].lines == [b"1", b"2"]
-        await shop.stop(*NAMES)
-
-    run(scenario())
-
-
-def test_a_machine_that_hides_a_broken_transfer_stops_its_node() -> None:
-    async def scenario() -> None:
-        shop = Shop()
-        node = await robbed(shop, lambda _, piece: None if piece.checksum else piece)
-
-        def restore_pieces(index: int, pieces: Iterator[bytes]) -> None:
-            shop.books[C].applied_index = index
-            with contextlib.suppress(OrbitError):
-                list(pieces)
-
-        shop.books[C].restore_pieces = restore_pieces
-        with pytest.raises(InternalError, match="did not arrive whole"):
-            await node.read()
-        await shop.stop(*NAMES)
-
-    run(scenario())
-
-
-def test_a_receiver_that_stalls_loses_its_place_and_the_state_that_was_kept_for_it() -> None:
+@virtual_time
+async def test_a_receiver_that_stalls_loses_its_place_and_the_state_that_was_kept_for_it() -> None:
     closed = []
 
     def pieces() -> Iterator[bytes]:
@@ -514,24 +456,21 @@ def test_a_receiver_that_stalls_loses_its_place_and_the_state_that_was_kept_for_
         finally:
             closed.append(True)
 
-    async def scenario() -> None:
-        book = Book(File(7))
-        book.snapshot = lambda: (7, pieces())
-        source = transfer.StateSource(A, {"book": book}, lambda: None)
-        stalled = [source.send("book", 7) for _ in range(4)]
-        for answer in stalled:
+    book = Book(File(7))
+    book.snapshot = lambda: (7, pieces())
+    source = transfer.StateSource(A, {"book": book}, lambda: None)
+    stalled = [source.send("book", 7) for _ in range(4)]
+    for answer in stalled:
+        await anext(answer)
+    with pytest.raises(OverloadedError):
+        await anext(source.send("book", 7))
+    await asyncio.sleep(121.0)
+    assert len(closed) == 4
+    assert not [*source.meters.samples()]
+    assert [piece.data async for piece in source.send("book", 7)] == [b"1", b"2", b""]
+    for answer in stalled:
+        with pytest.raises(TimeoutError, match="took nothing for 120 s"):
             await anext(answer)
-        with pytest.raises(OverloadedError):
-            await anext(source.send("book", 7))
-        await asyncio.sleep(121.0)
-        assert len(closed) == 4
-        assert not [*source.meters.samples()]
-        assert [piece.data async for piece in source.send("book", 7)] == [b"1", b"2", b""]
-        for answer in stalled:
-            with pytest.raises(TimeoutError, match="took nothing for 120 s"):
-                await anext(answer)
-
-    run(scenario())
 
 
 def test_both_sides_log_their_progress_at_a_calm_rate(caplog: pytest.LogCaptureFixture) -> None:
@@ -543,14 +482,12 @@ def test_both_sides_log_their_progress_at_a_calm_rate(caplog: pytest.LogCaptureF
 
     async def scenario() -> None:
         shop = Shop()
-        one = await shop.start(A, founders=(A,))
+        one = await shop.add(A, founders=(A,))
         await one.propose("book", b"x")
         await one.take_snapshot()
         book = shop.books[A]
         book.snapshot = lambda: (book.applied_index, SizedPieces(iter([bytes(100_000)] * 60), 6_000_000))
-        two = RaftConsensus(B, (), CONFIG, store=shop.stores[B], machines={"book": Book(File())}, join=True)
-        shop.network.nodes[B] = two
-        await two.start(Slow(shop.network, B))
+        two = await shop.add(B, (), transport=Slow(shop.network, B), join=True)
         await one.add_node(B, learner=True)
         await asyncio.sleep(6.0)
         assert re.fullmatch(r"it gets the state of 'book' from \S+: [23]\.\d MB of 6\.0 MB, \d\d %", two.lacks)
@@ -565,15 +502,9 @@ def test_both_sides_log_their_progress_at_a_calm_rate(caplog: pytest.LogCaptureF
 
 
 def test_a_snapshot_of_many_chunks_shows_its_progress(caplog: pytest.LogCaptureFixture) -> None:
-    class Blob:
-        def apply(self, index: int, data: bytes) -> bytes:
-            return b""
-
+    class Blob(Ledger):
         def snapshot(self) -> bytes:
             return bytes(1_000_000)
-
-        def restore(self, data: bytes) -> None:
-            pass
 
     async def scenario() -> None:
         network = MemoryNetwork()

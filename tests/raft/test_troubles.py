@@ -13,9 +13,10 @@ from orbit_lite.services import raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.loopback import listening
+from tests.helpers.raft import NAMES, Lab
+from tests.helpers.waiting import until
 from tests.laws.members.cluster import Cluster, founded_store
-
-NAMES = [NodeId(name) for name in "abc"]
 
 
 @pytest.fixture
@@ -29,30 +30,12 @@ def logged(caplog):
     return lines
 
 
-class Members(MemoryNetwork):
-    def __init__(self, config):
-        super().__init__()
-        self._config = config
-        self._stores = {name: MemoryLogStore() for name in NAMES}
-
-    async def begin(self, name):
-        await self.start(RaftConsensus(name, NAMES, self._config, store=self._stores[name], machines={}))
-
-    def by_role(self):
-        return sorted(self.nodes.values(), key=lambda node: not node.is_leader())
-
-
 @asynccontextmanager
 async def three_members(config=None):
-    members = Members(config)
-    try:
-        for name in NAMES:
-            await members.begin(name)
+    async with Lab(config) as members:
+        await members.found()
         await asyncio.sleep(10)
         yield members
-    finally:
-        for node in members.by_role():
-            await members.stop(node)
 
 
 @pytest.mark.slow
@@ -61,9 +44,9 @@ async def test_a_slow_rolling_restart_logs_absences_but_no_warning(logged):
     async with three_members() as members:
         for node in members.by_role() * 2:
             await members.nodes[node.node_id].stop()
-            await members.stop(members.nodes[node.node_id])
+            await members.stop(node.node_id)
             await asyncio.sleep(45)
-            await members.begin(node.node_id)
+            await members.add(node.node_id)
             await asyncio.sleep(5)
 
     assert len(logged("is unreachable")) == len(logged("is back")) == 6
@@ -75,9 +58,9 @@ async def test_a_slow_rolling_restart_logs_absences_but_no_warning(logged):
 async def test_a_member_that_stays_away_is_named_once_at_each_level_and_then_is_back(logged):
     async with three_members() as members:
         leader, follower, _ = members.by_role()
-        await members.stop(follower)
+        await members.stop(follower.node_id)
         await asyncio.sleep(600)
-        await members.begin(follower.node_id)
+        await members.add(follower.node_id)
         await asyncio.sleep(5)
 
     subject = f"node {leader.node_id}: {follower.node_id} is"
@@ -94,9 +77,9 @@ async def test_a_link_that_comes_and_goes_is_logged_at_a_limited_rate(logged):
     async with three_members() as members:
         _, follower, _ = members.by_role()
         for _ in range(25):
-            members.isolate(follower.node_id)
+            members.network.isolate(follower.node_id)
             await asyncio.sleep(3)
-            members.heal()
+            members.network.heal()
             await asyncio.sleep(1)
 
     assert 4 <= len(logged(f"{follower.node_id} is unreachable")) <= 6
@@ -108,7 +91,7 @@ async def test_a_leader_warns_once_that_it_has_lost_its_majority_and_why(logged,
     async with three_members(RaftConfig(check_quorum=check_quorum)) as members:
         _, *followers = members.by_role()
         for follower in followers:
-            await members.stop(follower)
+            await members.stop(follower.node_id)
         await asyncio.sleep(300)
 
     [line] = logged("has lost its majority")
@@ -121,8 +104,8 @@ async def test_each_long_time_without_a_leader_gets_one_warning(logged):
     async with three_members() as members:
         for count in (1, 2):
             leader, follower, survivor = members.by_role()
-            await members.stop(leader)
-            await members.stop(follower)
+            await members.stop(leader.node_id)
+            await members.stop(follower.node_id)
             await asyncio.sleep(19)
             assert len(logged("has had no leader")) == count - 1
             await asyncio.sleep(300)
@@ -130,8 +113,8 @@ async def test_each_long_time_without_a_leader_gets_one_warning(logged):
             line = logged("has had no leader")[-1]
             assert line.startswith(f"WARNING node {survivor.node_id}")
             assert f"{leader.node_id} ({leader.node_id} cannot be reached)" in line
-            await members.begin(leader.node_id)
-            await members.begin(follower.node_id)
+            await members.add(leader.node_id)
+            await members.add(follower.node_id)
             await asyncio.sleep(10)
 
 
@@ -157,15 +140,13 @@ async def test_members_that_refuse_each_other_say_so_with_the_reason(logged, mon
         for name in NAMES[:2]:
             store = founded_store(NAMES[:2]) if is_founded else MemoryLogStore()
             nodes.append(RaftConsensus(name, NAMES[:2], config, store=store, machines={}))
-            server = await stack.enter_async_context(Server(raft_services(nodes[-1]), guard=check_token))
-            await server.start("127.0.0.1", 0)
+            server = await stack.enter_async_context(listening(Server(raft_services(nodes[-1]), guard=check_token)))
             addresses[name] = server.addresses[0]
         for node in nodes:
             transport = await stack.enter_async_context(GrpcRaftTransport(node.node_id, addresses))
             await stack.enter_async_context(node)
             await node.start(transport)
-        while len(logged(" refuses ")) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(lambda: len(logged(" refuses ")) >= 2, every=0.05)
 
     assert all(line.startswith("WARNING") and "a token is needed" in line for line in logged(" refuses "))
 
@@ -176,8 +157,7 @@ async def test_a_founder_that_is_slow_to_start_causes_no_warning(logged, monkeyp
     node = RaftConsensus(NAMES[0], NAMES, RaftConfig(election_timeout_max=60), store=MemoryLogStore(), machines={})
     async with GrpcRaftTransport(NAMES[0], addresses) as transport, node:
         await node.start(transport)
-        while not logged("has an empty store, and waits"):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until(lambda: logged("has an empty store, and waits"), every=0.05)
 
     assert not logged("WARNING")
 
@@ -208,7 +188,7 @@ async def test_a_failure_that_arrives_after_a_partition_has_healed_begins_no_abs
                 follower._driver.troubles.note_failure(peer, ConnectError("no answer"), follower._driver.now())
         await asyncio.sleep(600)
         await leader.stop()
-        await members.stop(leader)
+        await members.stop(leader.node_id)
         await asyncio.sleep(5)
 
     assert not logged("WARNING")

@@ -13,16 +13,13 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.model import NodeId
 from orbit_lite.raft import HardState, Stored, StoreFailed
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage import mark as mark_module
 from orbit_lite.storage.raft_log import create_store
 from tests import needs
-
-
-def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:
-    return LogEntry(term, index, LiteCommand(LiteKind.DATA, "", 0, text))
+from tests.storage.entries import entry
 
 
 class PowerCut(BaseException):

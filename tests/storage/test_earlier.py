@@ -13,24 +13,10 @@ from orbit_lite.raft import Configuration, Member, RaftConsensus, StateMachines
 from orbit_lite.storage import SqliteLogStore, import_snapshot
 from orbit_lite.testing.clock import run
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.machines import Ledger
 
 EARLIER = Path(__file__).with_name("earlier")
 ME = NodeId("n1")
-
-
-class Ledger:
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return b"%d" % len(self.lines)
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n")
 
 
 async def go_on(folder: Path, cluster_id: str, lines: list[bytes]) -> None:

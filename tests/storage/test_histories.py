@@ -12,17 +12,14 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.model import NodeId
 from orbit_lite.raft import HardState, LogStore, SnapshotChunk
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from orbit_lite.storage.inspection import reading
 from tests.storage.contract import meta_of, put_snapshot
+from tests.storage.entries import entry
 
 pytestmark = pytest.mark.same_everywhere
-
-
-def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:
-    return LogEntry(term, index, LiteCommand(LiteKind.DATA, "", 0, text))
 
 
 class StoreMachine(RuleBasedStateMachine):

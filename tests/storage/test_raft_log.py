@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite.errors import ConfigurationError, InternalError
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.model import NodeId
 from orbit_lite.raft import (
     Configuration,
     HardState,
@@ -28,10 +28,7 @@ from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage.raft_log import create_store
 from tests import needs
 from tests.storage.contract import meta_of, put_snapshot
-
-
-def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:
-    return LogEntry(term, index, LiteCommand(LiteKind.DATA, "", 0, text))
+from tests.storage.entries import entry
 
 
 def test_a_store_begins_with_its_initial_content_and_only_once(tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ from orbit_lite.raft import (
     TransferFailed,
 )
 from orbit_lite.raft.core.messages import Outgoing
+from tests.raft.cores import data
 
 if TYPE_CHECKING:
     from tests.raft.cores import Cluster, Solo
@@ -47,10 +48,6 @@ def appends(sent: list[Outgoing], to: NodeId) -> list[AppendEntriesRequest]:
 def heartbeats(sent: list[Outgoing], to: NodeId) -> list[AppendEntriesRequest]:
     requests = [one.request for one in sent if one.to == to]
     return [request for request in requests if isinstance(request, AppendEntriesRequest) and not request.entries]
-
-
-def data(text: str) -> LiteCommand:
-    return LiteCommand(LiteKind.DATA, "", 0, text.encode())
 
 
 # ---------------------------------------------------------------- it begins, goes on, and ends

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from orbit_lite.errors import InternalError
-from orbit_lite.model import AppendEntriesRequest, LiteCommand, LiteKind, NodeId, VoteRequest
+from orbit_lite.model import AppendEntriesRequest, NodeId, VoteRequest
 from orbit_lite.raft import HardState, RaftConfig, Role, StoreCorrupt, Stored
 from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.core.messages import Ready
 from orbit_lite.raft.core.node import RaftCore
+from tests.raft.cores import data
 
 if TYPE_CHECKING:
     from tests.raft.cores import Cluster, Solo
@@ -24,10 +25,6 @@ if TYPE_CHECKING:
     Vote = Callable[..., VoteRequest]
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in range(1, 4))
-
-
-def data(text: str) -> LiteCommand:
-    return LiteCommand(LiteKind.DATA, "", 0, text.encode())
 
 
 def test_a_new_core_hands_out_committed_entries_and_nothing_to_persist(solo: MakeSolo) -> None:

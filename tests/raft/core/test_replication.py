@@ -16,6 +16,7 @@ from orbit_lite.raft import InstallSnapshotRequest, InstallSnapshotResponse, Pro
 from orbit_lite.raft.core.leader import lead
 from orbit_lite.raft.core.messages import Outgoing
 from orbit_lite.raft.core.progress import Progress
+from tests.raft.cores import data
 
 if TYPE_CHECKING:
     from tests.raft.cores import Cluster, Solo
@@ -24,10 +25,6 @@ if TYPE_CHECKING:
     MakeCluster = Callable[..., Cluster]
 
 N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
-
-
-def data(text: str) -> LiteCommand:
-    return LiteCommand(LiteKind.DATA, "", 0, text.encode())
 
 
 def to_n2(sent: list[Outgoing]) -> list[Outgoing]:

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_lite import GrpcRaftTransport, NodeId, OrbitError, RaftConfig, RaftConsensus, start_raft_server
+from orbit_lite import NodeId, OrbitError, RaftConfig, RaftConsensus
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import virtual_time
+from tests.helpers.raft import on_a_socket
 from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Journal, until
 from tests.raft.members.sessions import APPLIED, write_with_a_forgotten_client
 
@@ -62,10 +63,7 @@ class Member(AsyncExitStack):
         machines = {"log": self.journal}
         self.node = RaftConsensus(self.name, founders, config, store=self.store, machines=machines, join=not founders)
         known = {name: self.addresses[name] for name in knows}
-        transport = await self.enter_async_context(GrpcRaftTransport(self.name, known))
-        await self.enter_async_context(self.node)
-        await self.node.start(transport)
-        await self.enter_async_context(await start_raft_server(self.node, self.addresses[self.name], **server))
+        await self.enter_async_context(on_a_socket(self.node, known, self.addresses[self.name], **server))
 
     async def add(self, member):
         await self.node.add_node(member.name, self.addresses[member.name], timeout=PATIENCE)

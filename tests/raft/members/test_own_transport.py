@@ -7,22 +7,9 @@ import pytest
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, ProposalLost, TransferFailed
 from orbit_lite.storage import SqliteLogStore
-from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
+from orbit_lite.testing.network import MemoryTransport
 from tests.helpers.raft import CONFIG, NAMES, PATIENCE, in_virtual_time
-
-
-class ThreeMethods:
-    def __init__(self, network, node_id):
-        whole = MemoryTransport(network, node_id)
-        self.send_vote_request = whole.send_vote_request
-        self.send_append_entries = whole.send_append_entries
-        self.broadcast_heartbeat = whole.broadcast_heartbeat
-
-
-class PlainNetwork(MemoryNetwork):
-    async def start(self, node):
-        self.nodes[node.node_id] = node
-        await node.start(ThreeMethods(self, node.node_id))
+from tests.raft.transports import ThreeMethods
 
 
 async def leave_one_behind(lab):
@@ -40,7 +27,7 @@ async def leave_one_behind(lab):
 
 def test_a_follower_that_was_away_and_a_new_node_catch_up_after_snapshots_and_restarts(tmp_path):
     async def catch_up(lab):
-        lab.network = PlainNetwork()
+        lab.transport = ThreeMethods
         lab.stores = {name: SqliteLogStore.open(tmp_path / name.key) for name in NAMES}
         await leave_one_behind(lab)
         for name in NAMES:
@@ -61,7 +48,7 @@ def test_a_follower_that_was_away_and_a_new_node_catch_up_after_snapshots_and_re
 @in_virtual_time
 async def test_a_log_that_was_cut_before_is_reported(lab):
     await leave_one_behind(lab)
-    lab.network = PlainNetwork()
+    lab.transport = ThreeMethods
     leader = await lab.start()
     await asyncio.sleep(PATIENCE)
     assert "cannot catch up: the log was cut, and the transport carries no snapshot" in leader.status().fault
@@ -69,7 +56,7 @@ async def test_a_log_that_was_cut_before_is_reported(lab):
 
 @in_virtual_time
 async def test_errors_name_what_the_transport_cannot_do(lab):
-    lab.network = PlainNetwork()
+    lab.transport = ThreeMethods
     leader = await lab.start()
     follower = lab.followers()[0]
     for call in (follower.propose("data", b"x", timeout=None), follower.read(timeout=None)):

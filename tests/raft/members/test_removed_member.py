@@ -9,8 +9,9 @@ from orbit_lite.errors import Executed
 from orbit_lite.raft import NotLeader, ProposalLost, RaftConfig
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
+from tests.helpers.waiting import seconds_for
 from tests.laws.members.deployment import Journal, deployed
-from tests.raft.departing import cluster, seconds_for
+from tests.raft.departing import cluster
 
 
 async def write_until_refused(node, name, outcomes):

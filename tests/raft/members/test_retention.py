@@ -18,12 +18,12 @@ from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.raft.members import retention
 from orbit_lite.raft.members.retention import LogSpace, limit_of
 from orbit_lite.raft.pieces import StatePiece
-from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.testing.clock import virtual_time
-from orbit_lite.testing.network import MemoryNetwork, MemoryTransport
+from tests.helpers.machines import Book, File
+from tests.helpers.raft import NAMES, A, B, C, Lab
+from tests.raft.transports import AskingTransport
 
-A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
 CONFIG = RaftConfig(snapshot_entries=10, max_append_entries=8, max_uncommitted_bytes=20_000)
 GIB = 1 << 30
 
@@ -33,47 +33,20 @@ def few_entries_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite.raft.core.node._MAX_TRAILING_ENTRIES", 2)
 
 
-class Book:
-    """A large machine, which counts the copies that it gets."""
+class CountingBook(Book):
+    """Counts the copies that it gets."""
 
-    def __init__(self) -> None:
-        self.applied_index = 0
-        self.lines: list[bytes] = []
-        self.copies = 0
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        self.applied_index = index
-        return b""
-
-    def sync(self) -> None:
-        pass
-
-    def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        return self.applied_index, iter(tuple(self.lines))
+    copies = 0
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
-        self.lines = list(pieces)
-        self.applied_index = index
+        super().restore_pieces(index, pieces)
         self.copies += 1
 
 
-class Transport(MemoryTransport):
-    """Also asks members who they are. A copy ends only while `may_copy` is set."""
+class Transport(AskingTransport):
+    """A copy ends only while `may_copy` is set."""
 
     may_copy: asyncio.Event
-
-    async def ask_who(self, target: NodeId) -> Introduction:
-        async def introduce(node: RaftConsensus) -> Introduction:
-            return node.introduction()
-
-        return await self._network.carry(self._node_id, target, introduce)
-
-    def heard_from(self, target: NodeId) -> None:
-        return None
-
-    async def ask_around(self) -> Sequence[Introduction]:
-        return ()
 
     async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         async with aclosing(super().fetch_state(target, machine, index)) as pieces:
@@ -83,29 +56,32 @@ class Transport(MemoryTransport):
             yield piece
 
 
-class Cluster:
+class OnDisks(Lab):
+    """Members with their logs in SQLite. Each keeps its book across a restart."""
+
+    machine = "book"
+
     def __init__(self, folder: Path, config: RaftConfig) -> None:
-        self.network = MemoryNetwork()
-        self.nodes = self.network.nodes
-        self.books = {name: Book() for name in NAMES}
-        self.stores: dict[NodeId, SqliteLogStore] = {}
+        super().__init__(config)
+        self.books = {name: CountingBook(File()) for name in NAMES}
         self.may_copy = asyncio.Event()
         self.may_copy.set()
         self._folder = folder
-        self._config = config
 
-    async def start(self, name: NodeId) -> None:
+    def new_ledger(self, name: NodeId) -> Book:
+        return self.books[name]
+
+    async def add(self, name: NodeId, founders: Sequence[NodeId] = NAMES) -> RaftConsensus:
         store = self.stores[name] = SqliteLogStore.open(self._folder / name.key)
         store._database.connection.execute("PRAGMA synchronous=OFF")  # no test here crashes a machine
-        node = RaftConsensus(name, NAMES, self._config, store=store, machines={"book": self.books[name]})
         transport = Transport(self.network, name)
         transport.may_copy = self.may_copy
-        await node.start(transport)
-        self.nodes[name] = node
+        return await super().add(name, founders, transport=transport)
 
-    async def stop(self, name: NodeId) -> None:
-        await self.network.stop(self.nodes[name])
-        self.stores.pop(name).close()
+    async def stop(self, *names: NodeId) -> None:
+        for name in names:
+            await super().stop(name)
+            self.stores.pop(name).close()
 
     async def write(self, name: NodeId, count: int, size: int = 1) -> None:
         for _ in range(count):
@@ -117,31 +93,21 @@ class Cluster:
         if leader != name:
             await self.nodes[leader].transfer_leadership(name)
 
-    async def agree(self) -> None:
-        for node in self.nodes.values():
-            await node.read()
-        assert all(self.books[name].lines == self.books[A].lines for name in self.nodes)
-
     def kept(self, name: NodeId) -> int:
         """Return how many entries are only on the node's disk."""
         return max(0, self.nodes[name].core.log.base_index - self.stores[name]._first_index)
 
 
 @asynccontextmanager
-async def three(folder: Path, config: RaftConfig = CONFIG) -> AsyncIterator[Cluster]:
+async def three(folder: Path, config: RaftConfig = CONFIG) -> AsyncIterator[OnDisks]:
     """Yield a cluster that A leads."""
-    cluster = Cluster(folder, config)
-    try:
-        for name in NAMES:
-            await cluster.start(name)
+    async with OnDisks(folder, config) as cluster:
+        await cluster.found()
         await cluster.lead(A)
         await cluster.write(A, 15)
-        await cluster.agree()
+        await cluster.agreed()
         await asyncio.sleep(5)
         yield cluster
-    finally:
-        for name in list(cluster.nodes):
-            await cluster.stop(name)
 
 
 @pytest.mark.parametrize(
@@ -158,15 +124,15 @@ async def test_a_member_catches_up_from_the_disk_of_a_node_that_has_restarted_an
         await cluster.stop(C)
         await cluster.write(A, 60)
         await cluster.stop(B)
-        await cluster.start(B)
+        await cluster.add(B)
         assert cluster.nodes[B].core.last_index - cluster.nodes[B].core.first_index < 20  # the rest was not loaded
         await cluster.lead(B)
         await cluster.write(B, 20)
         await cluster.stop(A)
 
-        await cluster.start(C)
-        await cluster.start(A)
-        await cluster.agree()
+        await cluster.add(C)
+        await cluster.add(A)
+        await cluster.agreed()
         assert cluster.books[C].copies == 0
         await asyncio.sleep(10)
         assert [cluster.kept(name) for name in NAMES] == [0, 0, 0]
@@ -181,7 +147,7 @@ async def test_a_former_leader_with_entries_of_its_own_catches_up_from_the_disk(
         await asyncio.sleep(5)
         await cluster.write(B, 60)
         cluster.network.heal()
-        await cluster.agree()
+        await cluster.agreed()
         assert cluster.books[A].copies == 0
 
 
@@ -207,8 +173,8 @@ async def test_a_member_gets_a_copy_once_the_log_has_reached_its_limit(tmp_path,
         await asyncio.sleep(10)
         assert [cluster.kept(name) for name in (A, B)] == [0, 0]
         assert (tmp_path / "a" / "raft.db").stat().st_size < 700_000
-        await cluster.start(C)
-        await cluster.agree()
+        await cluster.add(C)
+        await cluster.agreed()
         assert cluster.books[C].copies == 1
 
 
@@ -233,7 +199,7 @@ async def test_the_log_outlasts_a_long_copy_under_load_and_a_change_of_the_leade
             cluster.nodes[name].core.drop_through = cluster.nodes[A].applied_index  # as an erasure does
         await cluster.write(A, 20)
         cluster.may_copy.clear()
-        await cluster.start(C)
+        await cluster.add(C)
         await asyncio.sleep(5)
         assert cluster.nodes[C].lacks
         for leader in (A, B):
@@ -243,7 +209,7 @@ async def test_the_log_outlasts_a_long_copy_under_load_and_a_change_of_the_leade
                 await asyncio.sleep(1)
         assert cluster.nodes[C].core.last_index < cluster.nodes[B].core.log.base_index
         cluster.may_copy.set()
-        await cluster.agree()
+        await cluster.agreed()
         assert cluster.books[C].copies == 1
 
 
@@ -255,10 +221,10 @@ async def test_a_damaged_entry_that_was_kept_costs_only_a_copy(tmp_path) -> None
         await cluster.stop(A)
         with closing(sqlite3.connect(tmp_path / "a" / "raft.db")) as connection, connection:
             connection.execute("UPDATE entries SET timestamp_ms = 1 WHERE idx = 40")
-        await cluster.start(A)
+        await cluster.add(A)
         await cluster.lead(A)
-        await cluster.start(C)
-        await cluster.agree()
+        await cluster.add(C)
+        await cluster.agreed()
         assert cluster.books[C].copies == 1
 
 
@@ -282,7 +248,7 @@ async def test_no_restart_or_partition_leads_to_a_copy_within_the_limit(tmp_path
                 await cluster.write(writer, draw.randrange(40))
             cluster.network.heal()
             if is_stopped:
-                await cluster.start(away)
+                await cluster.add(away)
             await asyncio.sleep(draw.choice((0, 0.02, 3)))
-        await cluster.agree()
+        await cluster.agreed()
         assert [book.copies for book in cluster.books.values()] == [0, 0, 0]

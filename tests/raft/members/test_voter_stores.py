@@ -8,12 +8,12 @@ import pytest
 
 from orbit_lite import RaftConsensus
 from orbit_lite.testing.clock import run
-from orbit_lite.testing.network import MemoryTransport
 from tests.helpers.raft import NAMES, Lab, in_virtual_time
 from tests.laws.members.cluster import founded_store
+from tests.raft.transports import AskingTransport
 
 
-class Asking(MemoryTransport):
+class Asking(AskingTransport):
     """Attributes: `asked` lists the nodes that were asked, and `changes` alters the answers of a node."""
 
     def __init__(self, network, node_id):
@@ -22,17 +22,8 @@ class Asking(MemoryTransport):
         self.changes = {}
 
     async def ask_who(self, target):
-        async def introduce(node):
-            return replace(node.introduction(), **self.changes.get(target, {}))
-
         self.asked.append(target)
-        return await self._network.carry(self._node_id, target, introduce)
-
-    def heard_from(self, target):
-        return None
-
-    async def ask_around(self):
-        return []
+        return replace(await super().ask_who(target), **self.changes.get(target, {}))
 
 
 async def late_founder(lab):

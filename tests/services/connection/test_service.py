@@ -44,7 +44,7 @@ from orbit_proto.orbit.shared import (
     MessageProto,
 )
 from tests.helpers.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
-from tests.helpers.waiting import until
+from tests.helpers.waiting import settle, until
 
 NODE = NodeId("n1", "test")
 CALLER = NodeId("n2", "test")
@@ -130,11 +130,6 @@ class Wire:
     async def send_message(self, message: MessageProto, /) -> None:
         await self.window.wait()
         self.answers.put_nowait(MessageConverter.from_proto(message))
-
-
-async def settle() -> None:
-    for _ in range(20):
-        await asyncio.sleep(0)
 
 
 async def exchange(service: OrbitConnectionService, fill: Callable[[Wire], None]) -> list[Message]:

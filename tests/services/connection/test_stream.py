@@ -55,7 +55,8 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.services import InvocationStream, OrbitConnectionService
 from orbit_proto.orbit.shared import MessageContentProto, MessageProto
-from tests.helpers.waiting import until
+from tests.helpers.loopback import listening
+from tests.helpers.waiting import settle, until
 
 NODE, PEER = NodeId("n1", "test"), NodeId("n2", "test")
 
@@ -150,11 +151,6 @@ class Lines:
 
     async def next(self) -> Line:
         return await self.opened.get()
-
-
-async def settle() -> None:
-    for _ in range(20):
-        await asyncio.sleep(0)
 
 
 def request(method: str = "m") -> InvocationRequest:
@@ -651,8 +647,7 @@ async def test_a_request_over_the_size_limit_fails_alone(serve: Any) -> None:
 
 async def test_a_server_that_dies_ends_its_calls_and_its_successor_is_found() -> None:
     service = OrbitConnectionService(PEER, Echo())
-    async with Server([service]) as first:
-        await first.start("127.0.0.1", 0)
+    async with listening(Server([service])) as first:
         port = first.port
         channel = Channel("127.0.0.1", port, redial_initial=0.0)
         stream = InvocationStream(channel)

@@ -6,7 +6,6 @@ import asyncio
 import dataclasses
 import random
 import socket
-from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
 import pytest
@@ -30,6 +29,8 @@ from orbit_lite.services.raft.admission import AdmissionService, Claim, JoinHand
 from orbit_lite.services.raft.links import who_is_at
 from orbit_lite.storage import MemoryLogStore
 from relay import Relay
+from tests.helpers.machines import EchoingLedger
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_time")
 
@@ -84,12 +85,6 @@ class Node:
 
 async def join(contact: Node, claim: Claim) -> Verdict:
     return await ask_to_join(contact.transport.pool, contact.url, claim)
-
-
-@pytest.fixture
-async def stack() -> AsyncIterator[AsyncExitStack]:
-    async with AsyncExitStack() as stack:
-        yield stack
 
 
 @pytest.fixture
@@ -258,38 +253,27 @@ async def test_a_node_whose_first_entries_take_long_is_added(
     stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(raft_admission, "_STEP", 1.0)
-    leader = await Node("leader", stack, machines={"ledger": Ledger()}).start()
+    leader = await Node("leader", stack, machines={"ledger": EchoingLedger()}).start()
     await leader.consensus.propose("ledger", random.randbytes(250_000))
-    newcomer = await Node("newcomer", stack, join=True, machines={"ledger": Ledger()}).start()
+    newcomer = await Node("newcomer", stack, join=True, machines={"ledger": EchoingLedger()}).start()
     newcomer.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
     async with Relay(Endpoint.parse(newcomer.url).port, rate=80_000) as relay:
         await leader.admission.add(newcomer.node_id, relay.address)
     assert newcomer.node_id in leader.consensus.core.configuration.voters
 
 
-class Ledger:
-    def apply(self, index: int, data: bytes) -> bytes:
-        return data
-
-    def snapshot(self) -> bytes:
-        return b""
-
-    def restore(self, data: bytes) -> None:
-        pass
-
-
 async def test_a_machine_in_use_keeps_out_nodes_without_it(stack: AsyncExitStack) -> None:
-    machines = {"ledger": Ledger(), "unused": Ledger()}
+    machines = {"ledger": EchoingLedger(), "unused": EchoingLedger()}
     leader = await Node("leader", stack, machines=machines).start()
     assert await leader.consensus.propose("ledger", b"x") == b"x"
     newcomer = await Node("newcomer", stack, join=True).start()
     assert "newcomer) has no state machine 'ledger'" in (await join(leader, newcomer.claim)).waits
-    upgraded = await Node("upgraded", stack, join=True, machines={"ledger": Ledger()}).start()
+    upgraded = await Node("upgraded", stack, join=True, machines={"ledger": EchoingLedger()}).start()
     assert (await join(leader, upgraded.claim)).is_settled
 
 
 async def test_a_machine_that_a_member_lacks_is_given_nothing(stack: AsyncExitStack) -> None:
-    leader = await Node("leader", stack, machines={"ledger": Ledger()}).start()
+    leader = await Node("leader", stack, machines={"ledger": EchoingLedger()}).start()
     await leader.consensus.read()
     newcomer = await Node("newcomer", stack, join=True).start()
     newcomer.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
@@ -300,7 +284,7 @@ async def test_a_machine_that_a_member_lacks_is_given_nothing(stack: AsyncExitSt
     assert await leader.consensus.propose("ledger", b"x") == b"x"
 
 
-class NewerLedger(Ledger):
+class NewerLedger(EchoingLedger):
     command_version = 3
     _optional = ("ledger.v3",)
 
@@ -313,8 +297,7 @@ async def test_an_optional_version_waits_for_a_member_that_is_down(stack: AsyncE
         other.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
         assert (await join(leader, other.claim)).is_settled
         await leader.consensus.propose("ledger", b"x")
-        while leader.transport.heard_from(other.node_id) is None:  # noqa: ASYNC110  # no event tells
-            await asyncio.sleep(0.01)
+        await until(lambda: leader.transport.heard_from(other.node_id) is not None, every=0.01)
     await leader.consensus.propose("ledger", b"", version=2)
     with pytest.raises(OrbitError, match=r"state machine 'ledger\.v3'"):
         await leader.consensus.propose("ledger", b"", version=3, timeout=0.2)
@@ -324,7 +307,7 @@ async def test_an_optional_version_waits_for_a_member_that_is_down(stack: AsyncE
 async def test_a_new_command_waits_for_all_members_and_then_keeps_older_programs_out(stack: AsyncExitStack) -> None:
     leader = await Node("leader", stack, machines={"ledger": NewerLedger()}).start()
     assert await leader.consensus.propose("ledger", b"old") == b"old"
-    older = await Node("older", stack, join=True, machines={"ledger": Ledger()}).start()
+    older = await Node("older", stack, join=True, machines={"ledger": EchoingLedger()}).start()
     older.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
     assert (await join(leader, older.claim)).is_settled
     with pytest.raises(MachineMissing, match=r"older\) has no state machine 'ledger.v2': upgrade it"):
@@ -336,7 +319,7 @@ async def test_a_new_command_waits_for_all_members_and_then_keeps_older_programs
     before = leader.consensus.applied_index
     assert await leader.consensus.propose("ledger", b"new", version=2) == b"new"
     assert leader.consensus.applied_index == before + 1
-    late = await Node("late", stack, join=True, machines={"ledger": Ledger()}).start()
+    late = await Node("late", stack, join=True, machines={"ledger": EchoingLedger()}).start()
     assert "late) has no state machine 'ledger.v2'" in (await join(leader, late.claim)).waits
 
 

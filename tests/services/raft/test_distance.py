@@ -19,6 +19,8 @@ from orbit_lite.services.raft.links import Purpose
 from orbit_lite.storage import MemoryLogStore
 from relay import Relay
 from tests import needs
+from tests.helpers.loopback import listening
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("idle_time"), needs.asyncio_loop]
 
@@ -69,14 +71,11 @@ class Member:
         self.stack.push_async_callback(self.transport.close)
         await self.node.start(self.transport)
         self.stack.push_async_callback(self.node.stop)
-        server = await self.stack.enter_async_context(Server(raft_services(self.node)))
-        await server.start("127.0.0.1", 0, ssl=self.for_server)
+        server = await self.stack.enter_async_context(listening(Server(raft_services(self.node)), ssl=self.for_server))
         self.relay.target = server.port
 
     async def wait_for(self, size):
-        async with asyncio.timeout(30):
-            while len(self.tape.data) < size:  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
+        await until(lambda: len(self.tape.data) >= size, every=0.02, within=30)
 
 
 @pytest.fixture

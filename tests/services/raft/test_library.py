@@ -1,36 +1,29 @@
 """Raft as a library, over gRPC and on disk, as its guide sets it up."""
 
-import asyncio
-from contextlib import AsyncExitStack
-
 import pytest
 
-from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
+from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus
 from orbit_lite.errors import ParseError
 from orbit_lite.raft import NotLeader
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from tests.helpers.machines import Ledger
+from tests.helpers.raft import on_a_socket
+from tests.helpers.waiting import until
 
 FOUNDERS = [NodeId(f"n{number}") for number in (1, 2, 3)]
 
 
 @pytest.fixture
-async def start(tmp_path):
-    async with AsyncExitStack() as cleanup:
+def start(tmp_path, stack):
+    async def start_node(node_id, founders, peers):
+        store = stack.enter_context(SqliteLogStore.open(tmp_path / f"{node_id.key}.raft"))
+        machines = {"data": Ledger()}
+        node = RaftConsensus(node_id, founders, RaftConfig(), store=store, machines=machines, join=not founders)
+        node.transport, server = await stack.enter_async_context(on_a_socket(node, peers, "127.0.0.1:0"))
+        node.url = f"http://{server.address}"
+        return node
 
-        async def start_node(node_id, founders, peers):
-            transport = await cleanup.enter_async_context(GrpcRaftTransport(node_id, peers))
-            store = cleanup.enter_context(SqliteLogStore.open(tmp_path / f"{node_id.key}.raft"))
-            machines = {"data": Ledger()}
-            node = RaftConsensus(node_id, founders, RaftConfig(), store=store, machines=machines, join=not founders)
-            await cleanup.enter_async_context(node)
-            await node.start(transport)
-            server = await cleanup.enter_async_context(await start_raft_server(node, "127.0.0.1:0"))
-            node.transport = transport
-            node.url = f"http://{server.address}"
-            return node
-
-        yield start_node
+    return start_node
 
 
 @pytest.mark.slow
@@ -47,9 +40,7 @@ async def test_a_node_that_joins_by_one_peer_learns_all_addresses(start, peer_le
 
     new = await start(NodeId("n4"), [], {peer.node_id: peer.url})
     await leader.add_node(new.node_id, new.url)
-    async with asyncio.timeout(30):
-        while new.transport.addresses() != urls:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    await until(lambda: new.transport.addresses() == urls, within=30)
     await peer.stop()
     assert await new.propose("data", b"second") == b"2"
 

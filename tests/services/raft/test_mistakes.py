@@ -5,12 +5,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
+from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus
 from orbit_lite.errors import ParseError
 from orbit_lite.raft import ChangeRefused, Configuration, Member, ProposalDropped, RaftConfig, WipedNode
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
 from orbit_lite.storage.raft_log import create_store
+from tests.helpers.raft import on_a_socket
 from tests.laws.members.cluster import PATIENCE, Tally, founded_store
 from tests.laws.members.deployment import NO_ELECTIONS, deployed, elect, until
 
@@ -36,10 +37,8 @@ def member(reserve_port):
         store = store or MemoryLogStore(store_id or name.key)
         machines = {"first": Tally(), "second": Tally()}
         node = RaftConsensus(name, founders, config, store=store, machines=machines, join=not founders)
-        async with GrpcRaftTransport(name, table) as transport, node:
-            await node.start(transport)
-            async with await start_raft_server(node, table[name]):
-                yield node
+        async with on_a_socket(node, table):
+            yield node
 
     return running
 

@@ -13,6 +13,7 @@ from orbit_lite.services import RaftAdminService
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, contents, export_snapshot, kept, read_backup
 from orbit_lite.storage.rows import load_entry
 from tests.helpers.machines import Ledger
+from tests.helpers.raft import on_a_socket
 from tests.storage.contract import entries_of
 
 A, B, C = map(NodeId, "abc")
@@ -22,17 +23,11 @@ A, B, C = map(NodeId, "abc")
 def member(tmp_path):
     @asynccontextmanager
     async def running(name, addresses, founders=(A,), *, admin=False, **options):
-        async with AsyncExitStack() as cleanup:
-            transport = GrpcRaftTransport(name, addresses)
-            cleanup.push_async_callback(transport.close)
-            store = cleanup.enter_context(SqliteLogStore.open(tmp_path / name.key))
+        with SqliteLogStore.open(tmp_path / name.key) as store:
             machines = {"data": Ledger()}
             node = RaftConsensus(name, founders, store=store, machines=machines, join=name not in founders, **options)
-            await node.start(transport)
-            cleanup.push_async_callback(node.stop)
-            services = [RaftAdminService(node)] if admin else []
-            await cleanup.enter_async_context(await start_raft_server(node, addresses[name], services=services))
-            yield node
+            async with on_a_socket(node, addresses, services=[RaftAdminService(node)] if admin else []):
+                yield node
 
     return running
 

@@ -8,7 +8,6 @@ import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -33,7 +32,6 @@ from orbit_lite.raft import (
     Configuration,
     InstallSnapshotRequest,
     InstallSnapshotResponse,
-    LogStore,
     Member,
     NotLeader,
     PreVoteRequest,
@@ -55,7 +53,7 @@ from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction, introduce
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.services import GrpcRaftTransport, RaftServer, start_raft_server
-from orbit_lite.storage import MemoryLogStore, SqliteLogStore
+from orbit_lite.storage import SqliteLogStore
 from orbit_proto.orbit import lite
 from orbit_proto.orbit.consensus import (
     AppendEntriesRequestProto,
@@ -65,21 +63,19 @@ from orbit_proto.orbit.consensus import (
     VoteRequestProto,
     VoteResponseProto,
 )
+from tests.helpers.loopback import listening
+from tests.helpers.machines import EchoingLedger
+from tests.services.raft.stand_in import StandIn
 
 ME, OTHER = NodeId("me"), NodeId("other")
 META = SnapshotMeta(7, 2, Configuration("default", (Member(ME, "http://h:1"), Member(OTHER, voter=False))), 3, "ab")
 
 
-class Double:
+class Double(StandIn):
     """A node that gives the test's answers, and remembers its requests."""
 
-    core = SimpleNamespace(is_member=lambda node_id: True, configuration=Configuration("test"), last_index=2)
-
     def __init__(self, node_id: NodeId = OTHER, cluster_id: str = "default", store_id: str = "other-store") -> None:
-        self.node_id = node_id
-        self.cluster_id = cluster_id
-        self.founding = ""
-        self.store: LogStore = MemoryLogStore(store_id)
+        super().__init__(node_id, store_id, cluster_id)
         self.asked: list[Any] = []
         self.answers: dict[type, Any] = {}
         self.position: tuple[int, int] | Exception = (3, 8)
@@ -101,21 +97,6 @@ class Double:
             if isinstance(piece, Exception):
                 raise piece
             yield piece
-
-    def introduction(self) -> Introduction:
-        return Introduction(self.cluster_id, str(self.node_id), self.store.store_id, self.founding)
-
-    def admit(self, node_id: NodeId, store: str) -> None:
-        """Accept everybody as a member."""
-
-    def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
-        return 0, 0
-
-    async def meet(self, node_id: NodeId, store: str) -> None:
-        await self.remember_peer(node_id, store)
-
-    async def remember_peer(self, node_id: NodeId, store_id: str) -> None:
-        self.store.remember_peer(node_id, store_id)
 
 
 class Pair:
@@ -331,8 +312,7 @@ async def test_an_orbit_rs_node_never_counts(caplog: pytest.LogCaptureFixture) -
         async def request_vote(self, vote_request_proto: VoteRequestProto) -> VoteResponseProto:
             return VoteResponseProto(term=1, vote_granted=True, voter_id="(default:other)")
 
-    async with Server([Foreign()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Foreign()])) as server:
         transport = GrpcRaftTransport(ME, {OTHER: f"127.0.0.1:{server.port}"}, 2.0, 2.0)
         transport.bind(Double(ME))
         for _ in range(2):
@@ -406,21 +386,6 @@ async def test_a_wrong_address_is_refused() -> None:
 # ---------------------------------------------------------------- whole nodes
 
 
-class Ledger:
-    def __init__(self) -> None:
-        self.lines: list[bytes] = []
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.lines.append(data)
-        return data
-
-    def snapshot(self) -> bytes:
-        return b"\n".join(self.lines)
-
-    def restore(self, data: bytes) -> None:
-        self.lines = data.split(b"\n") if data else []
-
-
 CONFIG = RaftConfig(election_timeout_min=0.2, election_timeout_max=0.4, heartbeat_interval=0.04, snapshot_entries=50)
 
 
@@ -429,7 +394,7 @@ class Member3:
 
     def __init__(self, name: NodeId, names: Sequence[NodeId], folder: Path) -> None:
         self.store = SqliteLogStore.open(folder)
-        self.ledger = Ledger()
+        self.ledger = EchoingLedger()
         self.node = RaftConsensus(name, names, CONFIG, store=self.store, machines={"data": self.ledger})
         self.server: RaftServer | None = None
         self.transport: GrpcRaftTransport | None = None

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from orbit_lite.errors import InvocationFailed, NetworkError, OverloadedError
 from orbit_lite.services.transactions import deduplication
 from orbit_lite.services.transactions.deduplication import DeduplicationWindow
+from tests.helpers.waiting import settle
 
 AGE = 10.0
 
@@ -58,14 +59,8 @@ def window(clock: Clock) -> DeduplicationWindow:
 @pytest.fixture(autouse=True)
 async def _nothing_is_left() -> AsyncIterator[None]:
     yield
-    await turns()
+    await settle(5)
     assert asyncio.all_tasks() <= {asyncio.current_task()}
-
-
-async def turns(count: int = 5) -> None:
-    """Let all tasks run that can."""
-    for _ in range(count):
-        await asyncio.sleep(0)
 
 
 def start(window: DeduplicationWindow, handle: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
@@ -85,7 +80,7 @@ async def test_a_repeated_key_joins_the_run_that_is_still_going_on(window: Dedup
     gate = asyncio.Event()
     work = Work(gate=gate)
     callers = [start(window, work) for _ in range(3)]
-    await turns()
+    await settle(5)
     assert not any(caller.done() for caller in callers)
     gate.set()
     await asyncio.gather(*callers)
@@ -96,7 +91,7 @@ async def test_everybody_who_joined_hears_of_the_failure(window: DeduplicationWi
     gate = asyncio.Event()
     work = Work(InvocationFailed("locked"), gate=gate)
     callers = [start(window, work) for _ in range(3)]
-    await turns()
+    await settle(5)
     gate.set()
     errors = await asyncio.gather(*callers, return_exceptions=True)
     assert [str(error) for error in errors] == ["locked"] * 3
@@ -144,10 +139,10 @@ async def test_the_age_of_an_answer_is_counted_from_the_end_of_its_run(
     gate = asyncio.Event()
     work = Work(gate=gate)
     caller = start(window, work)
-    await turns()
+    await settle(5)
     clock.now = 3 * AGE
     joined = start(window, work)  # what runs is never too old
-    await turns()
+    await settle(5)
     gate.set()
     await asyncio.gather(caller, joined)
     clock.now = 4 * AGE - 0.001
@@ -160,7 +155,7 @@ async def test_runs_do_not_count_for_the_windows_size() -> None:
     gate = asyncio.Event()
     work = Work(gate=gate)
     callers = [start(window, work), start(window, work)]
-    await turns()
+    await settle(5)
     gate.set()
     await asyncio.gather(*callers)
     assert work.runs == 1
@@ -186,7 +181,7 @@ async def test_the_run_outlives_its_first_caller_as_long_as_another_waits(window
     gate = asyncio.Event()
     work = Work(gate=gate)
     first, second = start(window, work), start(window, work)
-    await turns()
+    await settle(5)
     first.cancel()
     with pytest.raises(asyncio.CancelledError):
         await first
@@ -200,11 +195,11 @@ async def test_a_run_goes_on_without_callers_and_the_next_caller_joins_it(window
     gate = asyncio.Event()
     work = Work(gate=gate)
     first = start(window, work)
-    await turns()
+    await settle(5)
     first.cancel()
-    await turns()
+    await settle(5)
     second = start(window, work)
-    await turns()
+    await settle(5)
     gate.set()
     await second
     assert (work.runs, work.cancelled, window.duplicates) == (1, 0, 1)
@@ -216,12 +211,12 @@ async def test_only_new_keys_are_refused_and_only_while_too_many_runs_are_abando
     gate = asyncio.Event()
     work = Work(gate=gate)
     callers = [asyncio.create_task(window.once(key, work)) for key in "abc"]
-    await turns()
+    await settle(5)
     callers[0].cancel()
-    await turns()
+    await settle(5)
     await window.once("d", Work())
     callers[1].cancel()
-    await turns()
+    await settle(5)
     with pytest.raises(OverloadedError):
         await window.once("e", Work())
     asyncio.get_running_loop().call_soon(gate.set)
@@ -232,7 +227,7 @@ async def test_only_new_keys_are_refused_and_only_while_too_many_runs_are_abando
 
 async def test_the_caller_of_a_cancelled_run_may_retry(window: DeduplicationWindow) -> None:
     caller = start(window, Work(gate=asyncio.Event()))
-    await turns(1)
+    await settle(1)
     window.tasks[0].cancel()  # before it has begun
     with pytest.raises(NetworkError) as caught:
         await caller
