@@ -1,4 +1,12 @@
-"""The figures that Orbit-RS expects of its network layer, measured for orbit-lite on each interpreter."""
+"""The figures that Orbit-RS expects of its network layer, measured for orbit-lite on each interpreter.
+
+A tiny call has 7 bytes. The actor stream is `ConnectionService.OpenStream`, whose handler answers each invocation
+itself here, so a node's actors are slower. A latency counts from the moment at which the call was due, and the client
+polls until then. Memory is the server's growth by 1,000 idle connections, without the kernel's buffers. PyPy first
+fills memory that its collector has freed, so its figure is only a lower bound. The idle pool is watched for a minute.
+The single channel and the pool take turns, each in processes of its own. At 1 KB, Orbit-RS's figure is the limit of a
+network with 1 Gbit/s.
+"""
 
 from __future__ import annotations
 

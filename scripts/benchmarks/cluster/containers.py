@@ -1,6 +1,9 @@
 """Nodes without disks on PostgreSQL alone, beside the same nodes with their directory on etcd. Needs Linux.
 
 Both clusters run during the whole scenario, each with a schema of its own on one server, and take turns under load.
+
+In a replacement, each old node gets SIGTERM once a new node is ready, while 24 actors are called. A query is one round
+trip.
 """
 
 from __future__ import annotations

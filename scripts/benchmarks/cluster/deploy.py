@@ -2,6 +2,10 @@
 
 Each side is three processes with default settings. Ours are written as docs/raft/first-member.md teaches,
 without TLS. Each repeat has a new cluster, which goes through all five days. `--seconds` has no effect.
+
+Each writer begins at another member, and tries the next member when an attempt fails or has taken a second. A put has
+failed if no attempt succeeds in 5 s. It is lost if it was acknowledged, but a member lacks it afterwards. A kill and a
+freeze cost an election timeout in both systems, and the limit of an attempt can round that pause up to whole seconds.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
 Each of three members listens behind a relay. etcd's followers dial their leader for entries, while ours are dialled.
 So only one follower takes data at a time: then one relay carries all of it, whichever side has dialled.
 
-The links set the pace, so orbit-lite's members run in the process of the benchmark.
+The links set the pace, so orbit-lite's members run in the process of the benchmark. Catching up is timed from its
+first 20 KB.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The client and the server run in one process, and both compress. They pass encoded messages on, so the codec costs
 nothing. The bytes are those of one message on the wire, without its prefix.
+
+The spans are OpenTelemetry's, with random ids, and the descriptors are those of three of protobuf's files.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 Our clients have their default settings, and grpcio has the same retries. Each measurement has a new server and a new
 client, which share one process. `--seconds` has no effect, since the outcome depends on the length of a fault.
+
+grpcio's `aio` channel gets its retries from a service config, and redials after 0.1 to 1 s, as our pool does. Client
+and server are connected before the fault. In a restart, the server stops while its handlers hold 80 calls, and starts
+again at once. In the other faults, 200 calls begin each second, or 100 if all attempts fail. A call fails if all its
+four attempts fail, so by chance 1 call in 256 fails if a quarter of the attempts do.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """The CPU of a unary call, from a tiny call to a call as in production. Each rung adds to the rung before it.
 
 Each library has a server process and a client process, with 16 calls in flight, and checks every reply.
+
+The client builds an order with ten lines, and the server returns it with their sum. Timeouts lie between 2 and 10 s.
+Each interceptor reads the request id. The client checks the server's certificate. No call needs a retry, and the
+balancer has one server. grpc.aio gets its retries and `round_robin` from a service config. PyPy warms up first.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 Each library has a server process and a client process. They are new for each row, because what a process has freed
 before decides what glibc does next. Senders make each payload anew, as if they read a file, and receivers check it.
+
+A message has a `bytes` field between a number and a name. A stream moves 16 MB. In threads, the peer is synchronous
+grpcio, and otherwise grpc.aio. A fresh page costs about ten times as much as copying it. Without page faults, both
+libraries mostly copy bytes: we copy a whole message once to send it, and twice to receive it, and its pieces once more
+on each side.
 """
 
 from __future__ import annotations

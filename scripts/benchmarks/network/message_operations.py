@@ -5,6 +5,11 @@ The figures of an operation on one sample, each the worse of both sizes:
 - `generated`: our CPU ÷ the peer's, for the slower of the two styles of generated classes;
 - `pool`: the same for the classes of a DescriptorPool;
 - `growth`: our CPU for one message of ten times the size ÷ that for ten usual ones, for the worst kind of class.
+
+Where the peer lacks an operation, its nearest one stands in, such as `MessageToDict` for `to_pydict`. Our `copy` is
+shallow, unlike the peer's. A pool uses betterproto's own class for a `Struct`, which is slow to read, to assign and to
+compare. `deepcopy` is slow on PyPy, whose JIT compiles a path for each combination of set fields, which takes longer
+than the warm-up. A pool's message stays slow after that, because the copy includes its unset fields.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What programs do with a message of real size, a page of 100 orders: conversions, comparisons and whole calls."""
+"""What programs do with a message of real size, a page of 100 orders: conversions, comparisons and whole calls.
+
+Client and server share one process. Each round takes the fastest turn of each library, and the slower of our two styles
+of classes. The peer of a JSON call is FastAPI with pydantic's compiled core.
+"""
 
 from __future__ import annotations
 

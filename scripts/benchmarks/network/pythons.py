@@ -1,4 +1,9 @@
-"""The CPU of client and server for calls and for a new channel, on each interpreter that `--python` names."""
+"""The CPU of client and server for calls and for a new channel, on each interpreter that `--python` names.
+
+Before each row of gRPC but the first, PyPy repeats the work at least 3,000 times, and until its cost has not fallen for
+four seconds. The node of the last row has worked for a minute, with 64 calls in flight. Only that node has the `--jit`
+options of `orbit-lite serve`, with which the other rows would warm up sooner.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """Streams as they are deployed: with TLS, a token and a timeout; paced or at full speed; on a loop or in threads.
 
 Each library has a server process and a client process, which are new for each row. The client checks every reply.
+
+Paced replies come every 20 ms on each of 100 streams. A round is a small message and its answer. A used connection has
+moved 1 MB each way, and counts with the memory of both processes. In threads, the peer is synchronous grpcio. With
+retries, `BlockingChannel` has `retry=`, and grpcio a `retryPolicy`. Balanced, both have that policy and `round_robin`
+over one server.
 """
 
 from __future__ import annotations
