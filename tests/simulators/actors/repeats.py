@@ -1,4 +1,8 @@
-"""Shops beside the simulated bank, which check what may run again, and what may do nothing."""
+"""Shops beside the simulated bank, which check what may run again, and what may do nothing.
+
+The rule "own keys" says that the methods of two actors with one idempotency key do not share the results of their
+calls.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Draws the speeds of a run's links and disks. Slow hardware stays slow, so some node is always behind."""
+"""Draws the speeds of a run's links and disks. Slow hardware stays slow, so some node is always behind.
+
+Requests wait in the queue of their link, and answers pass it. In Raft's simulator, entries and snapshots count with
+their sizes, and heartbeats and votes pass the queue. In the actors' simulator, entries count with their sizes, too. All
+other requests count as 200 bytes.
+"""
 
 from __future__ import annotations
 
