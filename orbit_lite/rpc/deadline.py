@@ -1,4 +1,9 @@
-"""Deadlines: points in monotonic time. A deadline covers a whole call, all its attempts included."""
+"""Deadlines: points in monotonic time. A deadline covers a whole call, all its attempts included.
+
+On a busy event loop, a call ends within four turns after its deadline. A small call to a healthy server takes at most
+twenty turns, including its dial. Blocking clients have a loop in another thread, so the program's turns do not delay
+them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Orbit's RPCs: the services that this process offers to peers, and the clients with which it calls others."""
+"""Orbit's RPCs: the services that this process offers to peers, and the clients with which it calls others.
+
+Its folders and files have these subjects:
+
+    app                       `RaftApp`, and the other parts of a program that serves without a node
+    raft                      Raft over gRPC: its transport, its server, and the calls for operators
+    connection, transactions  the stream on which Orbit-RS calls actors; its transaction messages
+    health, reflection        health and reflection, with their clients beside them
+"""
 
 from typing import TYPE_CHECKING
 

@@ -9,6 +9,8 @@ its next call.
 
 A client outlives its loops. So each of its tasks, and each wait that it keeps a record of, goes through
 `cancel_before_close`, and leaves the client as if it had never begun when it is cancelled.
+
+Resolvers and a pool's clean-up resume with the next loop's first call.
 """
 
 from __future__ import annotations

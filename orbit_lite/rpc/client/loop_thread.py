@@ -1,4 +1,8 @@
-"""An event loop in a thread of its own, on which synchronous code runs its calls."""
+"""An event loop in a thread of its own, on which synchronous code runs its calls.
+
+Only two things join a thread on the program's own loop: `close` of a blocking client, and closing a server on Windows'
+default loop, which waits for the accepting thread so that the port is free.
+"""
 
 from __future__ import annotations
 

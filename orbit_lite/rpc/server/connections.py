@@ -30,6 +30,8 @@ log = logging.getLogger("orbit_lite.rpc")
 class Connections:
     """The open connections of a server.
 
+    It also owns their HTTP/2 settings, the timer for `upkeep`, and the counts of its warnings.
+
     Args:
         attributes: the server's settings, and the queue that gives each connection its share of a turn.
         gate: says whether the server drains or is closed, and has the memory budget.
