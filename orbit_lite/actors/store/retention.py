@@ -2,6 +2,9 @@
 
 A result is saved under the present span. A lasting result, that of a transaction whose id a user has chosen, is saved
 under a span that lies a day ahead, and so expires a day later.
+
+The answer to a call with a key must not last that long. If its exception did, no retry could succeed for a day. If only
+its result did, a late retry would skip a debit that the step has refunded, and make the credit that had failed.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ So that InvocationFailed carries the reason to the method's caller, and to the c
 
 Each `Scope` records the very errors that its own calls have raised. So an error that a method raises itself never
 counts, whatever its class or cause, and neither does the error of a call outside the transaction.
+
+A transaction's function may catch such an error. If the call was never sent, the function may go on. If the call may
+have run, the coordinator refuses to commit.
 """
 
 from __future__ import annotations
