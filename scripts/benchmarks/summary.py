@@ -26,6 +26,7 @@ from benchmarks.network import (
     messages,
     plain_http,
     pythons,
+    starts,
     streams,
     telemetry,
     threads,
@@ -80,6 +81,11 @@ def _of_messages(case: str, dividend: str, divisor: str) -> Figure:
     )
 
 
+def _of_start(text: str, case: str, peer: str) -> Figure:
+    scenario = first_reply.SCENARIO
+    return Figure(text, scenario, case, "cpu_ms", quotient=times(scenario, case, "cpu_ms", theirs=peer))
+
+
 _POSTGRES = (durable.POSTGRES,)
 #: The cases of the scenario `failover` that the page shows.
 FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, *failover.LOSSES, failover.ON_ETCD)
@@ -108,15 +114,9 @@ TABLES = {
         for message in compressions.MESSAGES
     ),
     pythons.SCENARIO: tuple(Figure(case, pythons.SCENARIO, case, "cpu_us") for case in pythons.CASES),
-    "start": tuple(
-        Figure(
-            f"`{case}` ÷ grpclib's channel",
-            first_reply.SCENARIO,
-            case,
-            "cpu_ms",
-            quotient=times(first_reply.SCENARIO, case, "cpu_ms", theirs="grpclib"),
-        )
-        for case in first_reply.CASES
+    "start": (
+        *(_of_start(f"`{case}` ÷ grpclib's channel", case, "grpclib") for case in first_reply.CASES),
+        *(_of_start(f"{row.text} ÷ {row.peer}", row.text, row.peer) for row in starts.ROWS),
     ),
     "replies": (_of_messages(messages.GRPC_CALL, messages.PEER, OURS),),
     "messages": tuple(_of_messages(case, OURS, messages.PEER) for case in (*messages.OPERATIONS, messages.JSON_CALL)),

@@ -31,7 +31,16 @@ from benchmarks.actors import (
 from benchmarks.cluster import containers, deploy, raft, raft_side
 from benchmarks.command import arguments
 from benchmarks.load import open_loop, turns
-from benchmarks.network import cost_chart, costs, failed_calls, failed_calls_side, ladder, message_operations, pythons
+from benchmarks.network import (
+    cost_chart,
+    costs,
+    failed_calls,
+    failed_calls_side,
+    ladder,
+    message_operations,
+    pythons,
+    starts,
+)
 from benchmarks.network.message_samples import SAMPLES
 from benchmarks.operations import data
 from benchmarks.plot import svg
@@ -216,6 +225,20 @@ def test_a_quick_run_of_message_operations_measures_each_on_each_sample():
         pytest.skip(run.results.notes[message_operations.SCENARIO, OURS])
     cases = {message_operations.case(name, sample) for name in message_operations.OPERATIONS for sample in SAMPLES}
     assert measured(run, message_operations.SCENARIO, "growth") == cases
+
+
+@pytest.mark.bench
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_quick_run_of_starts_fills_each_row_of_its_table():
+    pytest.importorskip("grpc_tools")
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.001, quick=True)
+    try:
+        for _, step in starts.starts(run):
+            step()
+    finally:
+        run.end()
+    assert all(figure.of(run.results).median > 0 for figure in summary.TABLES["start"])
 
 
 def test_the_table_of_operations_shows_the_worst_sample_and_marks_a_gap():
