@@ -22,7 +22,6 @@ from benchmarks.network import (
     first_reply,
     ladder,
     large,
-    message_operations,
     messages,
     plain_http,
     pythons,
@@ -32,7 +31,6 @@ from benchmarks.network import (
     threads,
     tls,
 )
-from benchmarks.network.message_samples import SAMPLES
 from benchmarks.ratios import against, faster, times
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
@@ -41,8 +39,6 @@ from benchmarks.run import OURS, REFERENCE, Run
 COSTS = "costs"
 #: The name of the table of failed calls.
 RETRIES = "retries"
-#: The name of the table of operations on messages.
-OPERATIONS = "operations"
 #: Follows the name of a row that is not to be quoted.
 DISTURBED = "(disturbed)"
 
@@ -120,11 +116,6 @@ TABLES = {
     ),
     "replies": (_of_messages(messages.GRPC_CALL, messages.PEER, OURS),),
     "messages": tuple(_of_messages(case, OURS, messages.PEER) for case in (*messages.OPERATIONS, messages.JSON_CALL)),
-    OPERATIONS: tuple(
-        Figure(operation, message_operations.SCENARIO, message_operations.case(operation, sample), "generated")
-        for operation in message_operations.OPERATIONS
-        for sample in SAMPLES
-    ),
     "web": tuple(
         Figure(
             f"{case} ÷ {plain_http.THEIRS}",
@@ -259,7 +250,6 @@ def renewed(page: str, run: Run, caption: str) -> str:
             large.SCENARIO: _large_rows(run.results, others),
             compressions.SCENARIO: _compression_rows(run.results),
             pythons.SCENARIO: _python_rows(run.results, others),
-            OPERATIONS: _operation_rows(run.results, others),
             COSTS: _cost_rows(run.results),
             RETRIES: _retry_rows(run.results),
             deploy.SCENARIO: _deploy_rows(run.results),
@@ -335,25 +325,6 @@ def _python_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]
         ratios = (results.ratio(pythons.SCENARIO, case, "cpu_us", name, OURS) for name in others)
         cells = ("" if ratio is None else _with_range(ratio) for ratio in ratios)
         yield [_judged(case, results, pythons.SCENARIO, case), _rounded(cpython.median), *cells]
-
-
-def _operation_rows(results: Results, others: Sequence[str]) -> Iterator[list[str]]:
-    """Yield each operation's figures for its worst sample. A figure above twice the peer's cost is bold."""
-    headings = {"generated": "generated", message_operations.POOL: "a pool's", "growth": "growth"}
-
-    def cell(operation: str, contender: str, metric: str) -> str:
-        cases = (message_operations.case(operation, sample) for sample in SAMPLES)
-        spreads = (results.spread(message_operations.SCENARIO, case, contender, metric) for case in cases)
-        worst = max((found.median for found in spreads if found is not None), default=None)
-        if worst is None:
-            return ""
-        return f"**{worst:.2f}**" if worst > 2 else f"{worst:.2f}"
-
-    elsewhere = [f"{_interpreter(name)}: {heading}" for name in others for heading in headings.values()]
-    yield ["operation", *headings.values(), *elsewhere]
-    yield ["---", *["---:"] * (len(headings) + len(elsewhere))]
-    for operation in message_operations.OPERATIONS:
-        yield [operation, *(cell(operation, name, metric) for name in (OURS, *others) for metric in headings)]
 
 
 def _judged(text: str, results: Results, scenario: str, case: str) -> str:

@@ -241,15 +241,6 @@ def test_a_quick_run_of_starts_fills_each_row_of_its_table():
     assert all(figure.of(run.results).median > 0 for figure in summary.TABLES["start"])
 
 
-def test_the_table_of_operations_shows_the_worst_sample_and_marks_a_gap():
-    run = Run((Contender(OURS, OURS),))
-    for sample, ratio in ("spans", 0.5), ("dashboard", 2.5):
-        figures = {"generated": ratio, "growth": 1.0}
-        run.results.add(message_operations.SCENARIO, message_operations.case("pickle", sample), OURS, figures)
-    table = summary.renewed("<!-- scripts/bench writes operations -->\n<!-- to here -->", run, "")
-    assert "| pickle | **2.50** |  | 1.00 |" in table
-
-
 @pytest.mark.bench
 @pytest.mark.slow
 def test_a_quick_run_of_rows_measures_each_case() -> None:
