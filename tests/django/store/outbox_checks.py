@@ -155,7 +155,7 @@ def test_wrong_arguments_leave_no_row_and_spare_the_transaction():
 
 def test_rows_that_cannot_start_are_reported_and_hold_up_no_other(caplog):
     with transaction.atomic("outbox"):
-        unknown = [task(block_until, priority=100).enqueue(number) for number in range(100)]
+        unknown = [task(elsewhere, priority=100).enqueue(number) for number in range(100)]
         damaged = tasks.sell.enqueue()
         rows.filter(result_id=damaged.id).update(payload="{")
         good = tasks.add.enqueue(1)
@@ -166,7 +166,7 @@ def test_rows_that_cannot_start_are_reported_and_hold_up_no_other(caplog):
         unknown[0].refresh()
         assert (unknown[0].status, unknown[0].errors[0].exception_class) == ("READY", AddressableNotFound)
         reported = {record.args[0] for record in caplog.records if record.levelname == "ERROR"}
-        assert reported == {"store.outbox_checks.block_until", "store.tasks.sell"}
+        assert reported == {"store.outbox_checks.elsewhere", "store.tasks.sell"}
         rows.filter(result_id=unknown[0].id).update(task_path="store.tasks.add")  # as if it were deployed
         block_until(lambda: rows.count() == 100)
 
