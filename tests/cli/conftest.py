@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 import pytest
 
 from orbit_lite.cli.main import main
+from tests.cli.program import Orbit, Outcome, Process, Start
 from tests.helpers.programs import importing_from, running_python
 
 ACTORS = """
@@ -44,23 +45,6 @@ class Echo:
 """
 
 
-@dataclass(frozen=True)
-class Outcome:
-    """The result of a run of the program."""
-
-    status: int
-    out: str
-    err: str
-
-    @property
-    def document(self) -> Any:
-        """Return its output as JSON."""
-        return json.loads(self.out)
-
-
-Orbit: TypeAlias = Callable[..., Outcome]
-
-
 @pytest.fixture
 def orbit(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Orbit:
     """Run the program within this process."""
@@ -74,10 +58,6 @@ def orbit(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -
         return Outcome(status, *capsys.readouterr())
 
     return run
-
-
-Process: TypeAlias = "subprocess.Popen[str]"
-Start: TypeAlias = Callable[..., Process]
 
 
 @pytest.fixture(scope="module")

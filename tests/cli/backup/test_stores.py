@@ -17,9 +17,8 @@ from orbit_lite.raft import Configuration, HardState, Member, RaftConfig
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import SqliteLogStore, describe
 from orbit_lite.storage.raft_log import create_store
+from tests.cli.program import Orbit
 from tests.helpers.machines import Ledger
-
-Orbit = Callable[..., Any]
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 OLD = Configuration("old", (Member(N1), Member(N2), Member(N3)))

@@ -5,15 +5,13 @@ from __future__ import annotations
 import io
 import json
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from orbit_lite.cli.cluster import events as events_command
 from orbit_lite.node.admin.status.recorder import Event
 from tests import needs
-
-Orbit = Callable[..., Any]
+from tests.cli.program import Orbit
 
 
 def event(node: str, at: float, term: int, index: int, text: str) -> str:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 import orbit_lite
+from tests.cli.program import Orbit
 
 pytestmark = pytest.mark.quick
-
-Orbit = Callable[..., Any]
 
 
 def test_status_shows_the_node_and_the_calls_that_it_served(orbit: Orbit, node: dict[str, Any]) -> None:

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from tests.cli.program import Orbit
 from tests.helpers.waiting import block_until
 
-Orbit = Callable[..., Any]
 Nodes = list[Any]
 
 

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from itertools import combinations
 from pathlib import Path
 from typing import Any
@@ -17,8 +16,7 @@ from orbit_lite.model import NodeId
 from orbit_lite.node.admin import rounds
 from orbit_lite.raft.core.quorum import why_needed
 from tests import needs
-
-Orbit = Callable[..., Any]
+from tests.cli.program import Orbit
 
 
 @pytest.mark.parametrize("is_removed", [False, True])

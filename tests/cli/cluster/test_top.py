@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
@@ -11,8 +10,7 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.cli.cluster.top import bars, looks
-
-Orbit = Callable[..., Any]
+from tests.cli.program import Orbit
 
 
 @pytest.mark.slow

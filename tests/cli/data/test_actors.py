@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-Orbit = Callable[..., Any]
+from tests.cli.program import Orbit
 
 ACTORS = """
 from dataclasses import dataclass

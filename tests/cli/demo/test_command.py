@@ -8,16 +8,12 @@ import shlex
 import shutil
 import signal
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests import needs
-
-Orbit = Callable[..., Any]
-Start = Callable[..., Any]
+from tests.cli.program import Orbit, Start
 
 
 @pytest.mark.slow

@@ -6,7 +6,6 @@ import asyncio
 import io
 import json
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +15,8 @@ from orbit_lite.cli.develop.call import parse_header, read_data, split_method
 from orbit_lite.errors import DrainingError, ParseError
 from orbit_lite.rpc import AsgiServer, Server
 from orbit_lite.services import reflection_services
+from tests.cli.program import Orbit
 from tests.rpc.web.hosting import hosted
-
-Orbit = Callable[..., Any]
 
 CHECK = "grpc.health.v1.Health/Check"
 

@@ -8,7 +8,7 @@ import shlex
 import shutil
 import sys
 import sysconfig
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from orbit_lite.cli.generator import protoc
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.rpc import Channel, Server
+from tests.cli.program import Orbit
 from tests.helpers.programs import run_python
 
 pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="isolated")]
@@ -58,8 +59,6 @@ service Shop {
   rpc Repeat(shop.v1.Order) returns (stream shop.v1.Order);
 }
 """
-
-Orbit = Callable[..., Any]
 
 
 @pytest.fixture

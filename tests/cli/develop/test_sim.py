@@ -7,17 +7,13 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from orbit_lite.testing.simulation import SimulationConfig, run_seeds
 from tests import needs
-
-Orbit = Callable[..., Any]
-Start = Callable[..., Any]
+from tests.cli.program import Orbit, Start
 
 BRIEFLY = "--steps", "200", "--jobs", "1"
 

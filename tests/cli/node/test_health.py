@@ -14,8 +14,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.cli.node.health import _FILES
 from orbit_lite.cli.node.quick import is_serving
 from orbit_lite.node.settings.loading import SEARCH_PATH
-
-Orbit = Callable[..., Any]
+from tests.cli.program import Orbit
 
 
 def test_a_serving_node_is_0(orbit: Orbit, node: dict[str, Any]) -> None:

@@ -8,7 +8,6 @@ import re
 import signal
 import socket
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -20,9 +19,7 @@ from orbit_lite.node.security.clusters import remember
 from orbit_lite.security import ClusterFile
 from orbit_lite.security.signing.tools import can_sign
 from tests import needs
-
-Orbit = Callable[..., Any]
-Start = Callable[..., Any]
+from tests.cli.program import Orbit, Start
 
 NODE = ("serve", "--no-config", "-p", "0")
 

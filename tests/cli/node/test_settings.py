@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-Orbit = Callable[..., Any]
+from tests.cli.program import Orbit
 
 
 @pytest.fixture
