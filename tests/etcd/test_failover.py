@@ -12,7 +12,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from grpclib.const import Cardinality, Handler
 
 from orbit_lite._base.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError
@@ -22,6 +21,7 @@ from orbit_lite.etcd.failover import outlast
 from orbit_lite.etcd.methods import PUT
 from orbit_lite.rpc import Server, Unavailable
 from orbit_lite.testing.etcd import LocalEtcd
+from tests.helpers.echo import Service
 
 pytestmark = [pytest.mark.server, pytest.mark.slow]
 
@@ -77,12 +77,8 @@ async def test_a_hanging_member_is_left_and_a_write_to_it_is_not_repeated(cluste
 async def test_a_client_finds_another_member_behind_the_same_name(
     server: LocalEtcd, monkeypatch: pytest.MonkeyPatch, later: list[str]
 ) -> None:
-    class Leaderless:
-        async def put(self, call: object) -> None:
-            raise Unavailable("etcdserver: no leader")
-
-        def __mapping__(self) -> dict[str, Handler]:
-            return {PUT.path: Handler(self.put, Cardinality.UNARY_UNARY, bytes, bytes)}
+    async def leaderless(call: object) -> None:
+        raise Unavailable("etcdserver: no leader")
 
     port, look_up = int(server.endpoints[0].rpartition(":")[2]), socket.getaddrinfo
 
@@ -93,7 +89,7 @@ async def test_a_client_finds_another_member_behind_the_same_name(
         return [found for one in hosts for found in look_up(one, *rest, **options)]
 
     monkeypatch.setattr(socket, "getaddrinfo", members)
-    async with Server([Leaderless()]) as first:
+    async with Server([Service(leaderless, message=bytes, path=PUT.path)]) as first:
         try:
             await first.start("127.0.0.2", port)
         except OrbitError:

@@ -17,7 +17,8 @@ import pytest
 import orbit_lite
 from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import Channel, Server, ServerConfig
-from tests.faults.scene import PATIENCE, PREFACE, Alone, Attacked, Peer, Target
+from tests.faults.scene import PATIENCE, Alone, Attacked, Peer, Target
+from tests.helpers.frames import PREFACE
 
 
 @pytest.fixture
@@ -52,9 +53,7 @@ async def serve() -> AsyncIterator[Callable[..., Awaitable[Attacked]]]:
         victim.cancel()
         await asyncio.wait([victim])
         fresh = Channel("127.0.0.1", attacked.server.port)
-        async with asyncio.timeout(PATIENCE):
-            while attacked.server.in_flight:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+        await attacked.settle()
         attacked.channel.close()
         await attacked.channel.wait_closed()
         attacked.channel = fresh

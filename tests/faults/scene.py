@@ -11,18 +11,30 @@ import subprocess
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 from hpack import Decoder, Encoder
 
 from orbit_lite.rpc import Channel, Server
+from tests.helpers.echo import echo_once, say
+from tests.helpers.frames import (
+    ACK,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    PREFACE,
+    RST_STREAM,
+    SETTINGS,
+    Frames,
+    Got,
+    frame,
+)
+from tests.helpers.waiting import until
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-ACK = END_STREAM = 0x1
-END_HEADERS = 0x4
 #: Seconds between two calls of the victim, and for each of them.
 VICTIM_PAUSE = 0.005
 VICTIM_DEADLINE = 5.0
@@ -32,40 +44,8 @@ PATIENCE = 30.0
 STALLED = 10.0
 
 
-class Got(NamedTuple):
-    """A frame that arrived."""
-
-    kind: int
-    flags: int
-    stream_id: int
-    payload: bytes
-
-    @property
-    def code(self) -> int:
-        """Error code of RST_STREAM or GOAWAY."""
-        at = 4 if self.kind == GOAWAY else 0
-        return int.from_bytes(self.payload[at : at + 4], "big")
-
-    @property
-    def last_stream_id(self) -> int:
-        """Of GOAWAY."""
-        return int.from_bytes(self.payload[:4], "big")
-
-    @property
-    def debug(self) -> bytes:
-        """Of GOAWAY."""
-        return self.payload[8:]
-
-
-def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """Any frame, legal or not."""
-    return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream_id.to_bytes(4, "big") + payload
-
-
-class Peer:
+class Peer(Frames):
     """One end of a connection on a bare socket. What it sends is up to the test; what comes is taken apart."""
-
-    frame = staticmethod(frame)
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -96,31 +76,10 @@ class Peer:
                     if not await self.send(piece):
                         return
 
-    @staticmethod
-    def settings(values: Iterable[tuple[int, int]] = (), *, ack: bool = False) -> bytes:
-        """SETTINGS."""
-        body = b"".join(name.to_bytes(2, "big") + value.to_bytes(4, "big") for name, value in values)
-        return frame(SETTINGS, ACK if ack else 0, 0, body)
-
     def headers(self, stream_id: int, fields: Iterable[tuple[str, str]], *, end: bool = False) -> bytes:
         """HEADERS in one frame; nothing is entered into the table, so that blocks may be sent in any order."""
         block = self.encoder.encode([(name, value, True) for name, value in fields], huffman=False)
         return frame(HEADERS, END_HEADERS | (END_STREAM if end else 0), stream_id, block)
-
-    @staticmethod
-    def data(stream_id: int, data: bytes, *, end: bool = False) -> bytes:
-        """DATA."""
-        return frame(DATA, END_STREAM if end else 0, stream_id, data)
-
-    @staticmethod
-    def reset(stream_id: int, code: int = 8) -> bytes:
-        """RST_STREAM."""
-        return frame(RST_STREAM, 0, stream_id, code.to_bytes(4, "big"))
-
-    @staticmethod
-    def window(stream_id: int, increment: int) -> bytes:
-        """WINDOW_UPDATE."""
-        return frame(WINDOW_UPDATE, 0, stream_id, increment.to_bytes(4, "big"))
 
     @staticmethod
     def message(data: bytes = b"", *, flag: int = 0) -> bytes:
@@ -230,10 +189,6 @@ class Target:
 
         return run
 
-    async def echo(self, call: Any) -> None:
-        """The request again."""
-        await call.send_message(await call.recv_message())
-
     async def hang(self, call: Any) -> None:
         """Never ends by itself, and does not read."""
         await self.release.wait()
@@ -271,14 +226,14 @@ class Target:
 
     def __mapping__(self) -> dict[str, Handler]:
         kinds = {
-            "Echo": (self.echo, Cardinality.UNARY_UNARY),
+            "Echo": (echo_once, Cardinality.UNARY_UNARY),
             "Hang": (self._counted(self.hang), Cardinality.STREAM_STREAM),
             "Sink": (self._counted(self.sink), Cardinality.STREAM_UNARY),
             "Big": (self._counted(self.big), Cardinality.UNARY_UNARY),
             "Late": (self._counted(self.late), Cardinality.UNARY_UNARY),
             "Pour": (self._counted(self.pour), Cardinality.UNARY_STREAM),
             "Stubborn": (self._counted(self.stubborn), Cardinality.STREAM_STREAM),
-            "Counted": (self._counted(self.echo), Cardinality.UNARY_UNARY),
+            "Counted": (self._counted(echo_once), Cardinality.UNARY_UNARY),
         }
         return {
             f"/test.Target/{name}": Handler(func, cardinality, StringValue, StringValue)
@@ -311,13 +266,7 @@ class Attacked:
 
     async def call(self, text: str = "hello") -> None:
         """One call of the victim."""
-        async with self.channel.request(
-            "/test.Target/Echo", Cardinality.UNARY_UNARY, StringValue, StringValue, timeout=VICTIM_DEADLINE
-        ) as call:
-            await call.send_message(StringValue(text), end=True)
-            reply = await call.recv_message()
-        assert isinstance(reply, StringValue)
-        assert reply.value == text
+        assert await say(self.channel, text, path="/test.Target/Echo", timeout=VICTIM_DEADLINE) == text
         self.calls += 1
 
     async def run_victim(self) -> None:
@@ -331,9 +280,7 @@ class Attacked:
 
     async def settle(self) -> None:
         """Until no handler runs."""
-        async with asyncio.timeout(PATIENCE):
-            while self.server.in_flight:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+        await until(lambda: not self.server.in_flight, every=0.001, within=PATIENCE)
 
 
 @dataclass

@@ -5,14 +5,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit_lite.rpc.link.stream import Stream
-
-if TYPE_CHECKING:
-    from tests.faults.scene import Attacked
+from tests.faults.scene import Attacked
+from tests.helpers.frames import ACK, END_HEADERS, END_STREAM, PADDED
 
 Serve = Callable[..., Awaitable["Attacked"]]
 
@@ -27,8 +25,6 @@ EMPTY_MESSAGES = 12_000
 SMALL_MESSAGES = 8_000
 TINY_REQUESTS = 10_000
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0x0, 0x1, 0x2, 0x3, 0x4, 0x6, 0x7, 0x8
-ACK = END_STREAM = 0x1
-END_HEADERS, PADDED = 0x4, 0x8
 PROTOCOL, CALM = 0x1, 0xB
 BLOCK = 1000  # frames that are written at once
 

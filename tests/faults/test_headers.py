@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from orbit_lite.rpc import ServerCall
-
-if TYPE_CHECKING:
-    from tests.faults.scene import Attacked, Peer
+from tests.faults.scene import Attacked, Peer
+from tests.helpers.frames import END_HEADERS, END_STREAM
 
 Serve = Callable[..., Awaitable["Attacked"]]
 
@@ -19,7 +18,6 @@ EMPTY_CONTINUATIONS = 100_000
 LARGE_CONTINUATIONS = 4096
 REFERENCES = 12_000
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, CONTINUATION = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7, 0x9
-END_STREAM, END_HEADERS = 0x1, 0x4
 PROTOCOL, COMPRESSION, CALM = 0x1, 0x9, 0xB
 
 

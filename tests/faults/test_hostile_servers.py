@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -22,19 +22,15 @@ from orbit_lite.rpc import (
     ResourceExhausted,
     Unavailable,
 )
-
-if TYPE_CHECKING:
-    from tests.faults.scene import Peer
+from tests.faults.scene import Peer
+from tests.helpers.echo import PATH, say
+from tests.helpers.frames import END_HEADERS, HEAD, OK
+from tests.helpers.waiting import until
 
 Hostile = Callable[..., Awaitable[Channel]]
 
-PATH = "/test.Echo/Call"
 DATA, HEADERS, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, CONTINUATION = 0x0, 0x1, 0x3, 0x4, 0x5, 0x6, 0x7, 0x9
-ACK = END_STREAM = 0x1
-END_HEADERS = 0x4
 PROTOCOL, CANCEL, CALM = 0x1, 0x8, 0xB
-HEAD = [(":status", "200"), ("content-type", "application/grpc")]
-OK = [("grpc-status", "0")]
 #: Attacks.
 CONTINUATIONS = 1000
 FRAMES = 100_000
@@ -47,11 +43,7 @@ SHORT = 0.1
 async def unary(channel: Channel | PooledChannel, **options: Any) -> str:
     """One call with a reply."""
     options.setdefault("timeout", 5.0)
-    async with channel.request(PATH, Cardinality.UNARY_UNARY, StringValue, StringValue, **options) as call:
-        await call.send_message(StringValue("q"), end=True)
-        reply = await call.recv_message()
-    assert isinstance(reply, StringValue)
-    return reply.value
+    return await say(channel, "q", **options)
 
 
 async def answer(peer: Peer, stream_id: int, text: bytes = b"\x0a\x02ok") -> None:
@@ -91,8 +83,7 @@ class Script:
     async def wait_closed(self) -> list[int]:
         """Codes of the GOAWAYs that the client sent before it closed the first connection."""
         assert self.first is not None
-        while not self.first.sock._closed:  # type: ignore[attr-defined]  # noqa: ASYNC110  # the script ends it
-            await asyncio.sleep(0.001)
+        await until(lambda: self.first.sock._closed, every=0.001)  # the script ends it
         return [got.code for got in self.first.seen if got.kind == GOAWAY]
 
 
@@ -317,9 +308,7 @@ async def test_a_deadline_holds_against_a_slow_server(hostile: Hostile, attack: 
     await channel.connect()
     with pytest.raises(DeadlineExceeded):
         await unary(channel, timeout=SHORT)
-    async with asyncio.timeout(5):
-        while not resets:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await until(lambda: resets, every=0.001, within=5)
     assert resets == [CANCEL]
 
 

@@ -4,12 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:
-    from tests.faults.scene import Attacked, Peer
+from tests.faults.scene import Attacked, Peer
+from tests.helpers.frames import GOAWAY, RST_STREAM
 
 RESETS = 20_000
 ENDS = 2_000
@@ -17,7 +16,6 @@ OPENS = 2_000
 MAX_STREAMS = 256
 BURST = 200
 CALM, PROTOCOL, REFUSED = 0xB, 0x1, 0x7
-RST_STREAM, GOAWAY = 0x3, 0x7
 
 Serve = Callable[..., Awaitable["Attacked"]]
 

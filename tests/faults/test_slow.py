@@ -7,14 +7,13 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit_lite.http2 import Http2Config
-
-if TYPE_CHECKING:
-    from tests.faults.scene import Alone, Attacked, Peer
+from tests.faults.scene import Alone, Attacked, Peer
+from tests.helpers.frames import END_STREAM, PREFACE
+from tests.helpers.waiting import until
 
 Serve = Callable[..., Awaitable["Attacked"]]
 
@@ -25,10 +24,8 @@ ANSWERS = 200
 LARGEST_GROWTH = 64 << 20
 SHORT = 0.2
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, CONTINUATION = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7, 0x9
-END_STREAM, END_HEADERS = 0x1, 0x4
 UNKNOWN = 0xEE
 PROTOCOL, SETTINGS_TIMEOUT, REFUSED, CANCEL, CALM = 0x1, 0x4, 0x7, 0x8, 0xB
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SHORT_TIMES = {
     "preface_timeout": 5 * SHORT,  # the well-behaved peer beside the attacker has to keep these two, too
     "settings_timeout": 7 * SHORT,
@@ -229,8 +226,7 @@ async def test_clients_that_leave_too_much_waiting_lose_their_calls(serve: Serve
     await peers[3].send(
         peers[3].headers(1, peers[3].request()) + peers[3].data(1, peers[3].message(bytes(60_000))[:-1])
     )
-    while not attacked.server._gate.load.stalled:  # noqa: ASYNC110  # until then they may be prompt readers
-        await asyncio.sleep(0.05)
+    await until(lambda: attacked.server._gate.load.stalled, every=0.05)  # until then they may be prompt readers
     for peer in peers:
         await peer.send(peer.frame(PING, 0, 0, b"all read"))
         await peer.next(PING)
@@ -247,8 +243,7 @@ async def test_answers_that_are_too_much_for_the_server_are_dropped(serve: Serve
     fields = peer.request("/test.Target/Late")
     for stream_id in range(1, 40, 2):
         await peer.send(peer.headers(stream_id, fields) + peer.data(stream_id, peer.message(), end=True))
-    while attacked.target.started < 20:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await until(lambda: attacked.target.started >= 20)
     attacked.target.release.set()
     for _ in range(18):
         while not (await peer.next(HEADERS)).flags & END_STREAM:
@@ -294,8 +289,7 @@ async def test_a_socket_that_is_not_read_ends_the_streams(serve: Serve) -> None:
         stream_id = 2 * number + 1
         fields = peer.request("/test.Target/Pour")
         await peer.send(peer.headers(stream_id, fields) + peer.data(stream_id, peer.message(), end=True))
-    while attacked.target.started < 50:  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
+    await until(lambda: attacked.target.started >= 50)
     for _ in range(2000):
         if not attacked.target.alive:
             break

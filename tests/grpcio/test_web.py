@@ -11,8 +11,9 @@ from betterproto.lib.google.protobuf import StringValue
 
 import orbit_lite.grpcio as grpc
 from orbit_lite.rpc import AsgiServer, Unavailable
+from tests.helpers.waiting import until
 from tests.rpc.web.hosting import hosted
-from tests.rpc.web.service import CALL, CHAT, LIST, SUM, Shop, until
+from tests.rpc.web.service import CALL, CHAT, LIST, SUM, Shop
 
 TEXTS = (lambda text: bytes(StringValue(text))), (lambda data: StringValue().parse(data).value)
 

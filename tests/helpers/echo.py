@@ -1,10 +1,7 @@
-"""The echo service, and calls to it."""
+"""The one echo service: a method, the usual handlers for it, and calls to it."""
 
-from __future__ import annotations
-
-from collections.abc import Awaitable, Callable
+import asyncio
 from dataclasses import dataclass
-from typing import Any
 
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
@@ -14,14 +11,41 @@ from orbit_lite.rpc import Channel, Server
 PATH = "/test.Echo/Call"
 
 
+async def echo_once(stream):
+    await stream.send_message(await stream.recv_message())
+
+
+async def echo_each(stream):
+    async for message in stream:
+        await stream.send_message(message)
+
+
+async def hang(stream):
+    await asyncio.Event().wait()
+
+
 class Service:
-    """One method, /test.Echo/Call, of StringValue messages, served by any function in grpclib's shape."""
+    """One method, served by any function in grpclib's shape. Its requests and replies are of the class `message`."""
 
-    def __init__(self, func: Callable[[Any], Awaitable[None]], cardinality: Cardinality) -> None:
-        self._handler = Handler(func, cardinality, StringValue, StringValue)
+    def __init__(self, func=echo_once, cardinality=Cardinality.UNARY_UNARY, *, message=StringValue, path=PATH):
+        self._handlers = {path: Handler(func, cardinality, message, message)}
 
-    def __mapping__(self) -> dict[str, Handler]:
-        return {PATH: self._handler}
+    def __mapping__(self):
+        return self._handlers
+
+
+async def exchange(channel, request, cardinality=Cardinality.UNARY_UNARY, *, path=PATH, **options):
+    """Call as betterproto's own stubs do: send one message, and return one reply of the same class."""
+    async with channel.request(path, cardinality, type(request), type(request), **options) as call:
+        await call.send_message(request, end=True)
+        return await call.recv_message()
+
+
+async def say(channel, text="q", cardinality=Cardinality.UNARY_UNARY, **options):
+    """Send one text, and return the text of the reply."""
+    reply = await exchange(channel, StringValue(text), cardinality, **options)
+    assert isinstance(reply, StringValue)
+    return reply.value
 
 
 @dataclass
@@ -32,17 +56,8 @@ class Served:
     channel: Channel
     cardinality: Cardinality
 
-    def call(self, **options: Any) -> Any:
+    def call(self, **options):
         return self.channel.request(PATH, self.cardinality, StringValue, StringValue, **options)
 
-    async def unary(self, text: str = "", **options: Any) -> str:
-        """Send one message, take one reply."""
-        async with self.call(**options) as call:
-            await call.send_message(StringValue(text), end=True)
-            reply = await call.recv_message()
-        assert isinstance(reply, StringValue)
-        return reply.value
-
-
-async def echo_once(stream):
-    await stream.send_message(await stream.recv_message())
+    async def unary(self, text="", **options):
+        return await say(self.channel, text, self.cardinality, **options)

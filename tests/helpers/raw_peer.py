@@ -8,8 +8,6 @@ from typing import Any
 from hpack import Decoder, Encoder
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame, RstStreamFrame, SettingsFrame
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-
 
 class RawPeer:
     """One end of a connection that sends and reads frames, valid or not."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -11,16 +10,12 @@ from orbit_lite.http2.abuse import Budgets
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.events import DataReceived, HeadersReceived, RequestReceived, StreamReset
 from orbit_lite.http2.http2_config import Http2Config
-
-if TYPE_CHECKING:
-    from tests.http2.wire import Wire
+from tests.helpers.frames import CONTINUATION, DATA, END_HEADERS, GOAWAY, HEADERS, PADDED, PING, PRIORITY, RST_STREAM
+from tests.http2.wire import Wire
 
 pytestmark = pytest.mark.same_everywhere
 
 Round = Callable[["Wire", int], bytes]
-
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-END_HEADERS, PADDED = 0x4, 0x8
 
 
 def serve(wire: Wire, *data: bytes) -> int:

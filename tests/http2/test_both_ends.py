@@ -12,22 +12,15 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from orbit_lite.http2 import Http2Config
 from orbit_lite.http2.connection import Connection
 from orbit_lite.http2.errors import ErrorCode
-from orbit_lite.http2.events import (
-    ConnectionFailed,
-    DataReceived,
-    Event,
-    HeadersReceived,
-    RequestReceived,
-    StreamReset,
-)
+from orbit_lite.http2.events import ConnectionFailed, DataReceived, Event, HeadersReceived, RequestReceived, StreamReset
 from orbit_lite.http2.hpack import Fields
 from orbit_lite.http2.reading import FrameReader
 from orbit_lite.http2.streams import Stream
 from tests.http2.runs import one_by_one
+from tests.http2.wire import TRAILERS
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), ("te", "trailers"))
 RESPONSE: Fields = ((":status", "200"),)
-TRAILERS: Fields = (("grpc-status", "0"),)
 #: Some that repeat, some that change the table, some that do neither.
 EXTRA = st.sampled_from([(), (("x", "1"),), (("user-agent", "a"),), (("user-agent", "b"),), (("y", "z" * 20_000),)])
 SIZES = st.sampled_from([0, 1, 5, 255, 256, 5000, 16_384, 16_385, 65_535, 100_000])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 import pytest
 from h2 import config as h2_config
@@ -34,18 +33,13 @@ from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.reading import FrameReader
 from orbit_lite.http2.streams import Stream
 from tests import needs
+from tests.helpers.frames import CONTINUATION, HEADERS, PREFACE, RST_STREAM, SETTINGS
 from tests.http2.runs import one_by_one, open_streams
-
-if TYPE_CHECKING:
-    from tests.http2.wire import Wire
+from tests.http2.wire import RESPONSE, TRAILERS, Wire
 
 pytestmark = pytest.mark.quick
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"), ("te", "trailers"))
-RESPONSE = ((":status", "200"), ("content-type", "application/grpc"))
-TRAILERS = (("grpc-status", "0"),)
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
 
 
 def everything(reader: FrameReader, data: bytes, now: float = 0.0) -> list[Event]:

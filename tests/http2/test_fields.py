@@ -15,18 +15,10 @@ from orbit_lite.http2.fields import HeaderBlock, HeaderDecoder, HeaderEncoder, H
 from orbit_lite.http2.hpack import Fields
 from orbit_lite.rpc.wire.headers import HttpRefusal, StatusRefusal, read_request
 from tests import needs
+from tests.http2.wire import REQUEST, RESPONSE
 
 LIMIT, MOST = 16 * 1024, 128
 
-REQUEST: Fields = (
-    (":method", "POST"),
-    (":scheme", "http"),
-    (":path", "/s.S/M"),
-    (":authority", "host"),
-    ("te", "trailers"),
-    ("content-type", "application/grpc"),
-)
-RESPONSE: Fields = ((":status", "200"), ("content-type", "application/grpc"))
 
 #: Few names and values, so that blocks and entries repeat; and anything that latin-1 can say.
 NAMES = st.sampled_from(

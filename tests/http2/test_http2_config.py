@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.http2 import Http2Config
 from orbit_lite.http2.connection import Connection
-
-if TYPE_CHECKING:
-    from tests.http2.wire import Wire
+from tests.http2.wire import Wire
 
 LARGEST = (1 << 31) - 1
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from h2 import config as h2_config
 from h2 import connection as h2_connection
 from h2 import events as h2_events
@@ -14,12 +12,10 @@ from orbit_lite.http2 import Http2Config
 from orbit_lite.http2.connection import Connection
 from orbit_lite.http2.hpack import Fields
 from orbit_lite.http2.reading import FrameReader
-
-if TYPE_CHECKING:
-    from tests.http2.wire import Wire
+from tests.helpers.frames import DATA, END_STREAM
+from tests.http2.wire import Wire
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
-DATA, END_STREAM = 0, 1
 SMALLEST_LARGEST = 16_384  # of a frame, unless the peer says otherwise (RFC 9113 §4.2)
 
 

@@ -15,7 +15,8 @@ from orbit_lite.http2.connection import Connection
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import DataReceived, StreamReset
 from orbit_lite.http2.windows import BandwidthProbe
-from tests.http2.wire import DATA, END_STREAM, PADDED, REQUEST, RESPONSE, TRAILERS, Wire, frame, parse
+from tests.helpers.frames import DATA, END_STREAM, PADDED, frame
+from tests.http2.wire import REQUEST, RESPONSE, TRAILERS, Wire, parse
 
 SIZES = st.sampled_from([1, 255, 4095, 4096, 16_384, 65_000])
 

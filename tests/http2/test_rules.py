@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -11,9 +10,24 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import DataReceived, HeadersReceived, RequestReceived, StreamReset
 from orbit_lite.http2.http2_config import Http2Config
 from tests import needs
-
-if TYPE_CHECKING:
-    from tests.http2.wire import Wire
+from tests.helpers.frames import (
+    ACK,
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    PADDED,
+    PING,
+    PRIORITY,
+    PUSH_PROMISE,
+    RST_STREAM,
+    SETTINGS,
+    WINDOW_UPDATE,
+    WITH_PRIORITY,
+)
+from tests.http2.wire import Wire
 
 pytestmark = pytest.mark.quick
 
@@ -26,9 +40,6 @@ FRAME_SIZE = ErrorCode.FRAME_SIZE_ERROR
 COMPRESSION = ErrorCode.COMPRESSION_ERROR
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-ACK = END_STREAM = 0x1
-END_HEADERS, PADDED, WITH_PRIORITY = 0x4, 0x8, 0x20
 LARGEST = (1 << 31) - 1
 
 

@@ -37,10 +37,9 @@ from orbit_lite.http2.reading import FrameReader
 from orbit_lite.http2.settings import INITIAL_WINDOW_SIZE
 from tests import needs
 from tests.http2.runs import one_by_one, open_streams
+from tests.http2.wire import RESPONSE, TRAILERS
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
-RESPONSE: Fields = ((":status", "200"), ("content-type", "application/grpc"))
-TRAILERS: Fields = (("grpc-status", "0"),)
 COUNTED = (("content-length", "3"),)  # what few peers send, and the fast path leaves to the plain one
 WRONG = (("Capital", "x"),)
 

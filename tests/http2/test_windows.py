@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,12 +10,10 @@ from hypothesis import strategies as st
 from orbit_lite.http2.events import DataReceived
 from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.http2.windows import PROBE, BandwidthProbe
+from tests.helpers.frames import PING, SETTINGS, WINDOW_UPDATE
 from tests.http2.runs import open_streams
+from tests.http2.wire import Wire
 
-if TYPE_CHECKING:
-    from tests.http2.wire import Wire
-
-SETTINGS, PING, WINDOW_UPDATE = 0x4, 0x6, 0x8
 MIB = 1 << 20
 
 

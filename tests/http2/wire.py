@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
 
 from hpack import Decoder
 
@@ -14,12 +13,9 @@ from orbit_lite.http2.fields import HeaderEncoder, HeaderMemory
 from orbit_lite.http2.hpack import Fields
 from orbit_lite.http2.reading import FrameReader
 from orbit_lite.http2.streams import Stream
+from tests.helpers.frames import END_HEADERS, END_STREAM, GOAWAY, HEADERS, PREFACE, Frames, Got, frame
 from tests.http2.runs import one_by_one
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-ACK = END_STREAM = 0x1
-END_HEADERS, PADDED, WITH_PRIORITY = 0x4, 0x8, 0x20
 REQUEST: Fields = (
     (":method", "POST"),
     (":scheme", "http"),
@@ -30,26 +26,6 @@ REQUEST: Fields = (
 )
 RESPONSE: Fields = ((":status", "200"), ("content-type", "application/grpc"))
 TRAILERS: Fields = (("grpc-status", "0"),)
-
-
-class Got(NamedTuple):
-    """A frame that a connection wrote."""
-
-    kind: int
-    flags: int
-    stream_id: int
-    payload: bytes
-
-    @property
-    def code(self) -> int:
-        """Error code of RST_STREAM or GOAWAY."""
-        at = 4 if self.kind == GOAWAY else 0
-        return int.from_bytes(self.payload[at : at + 4], "big")
-
-
-def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """Return any frame, valid or not."""
-    return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream_id.to_bytes(4, "big") + payload
 
 
 def parse(output: bytes) -> list[Got]:
@@ -65,14 +41,13 @@ def parse(output: bytes) -> list[Got]:
     return frames
 
 
-class Wire:
+class Wire(Frames):
     """One of our connections. The test plays its peer and sends it single frames."""
 
     DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
     ACK = END_STREAM = 0x1
     END_HEADERS, PADDED, WITH_PRIORITY = 0x4, 0x8, 0x20
     PREFACE, REQUEST, RESPONSE, TRAILERS = PREFACE, REQUEST, RESPONSE, TRAILERS
-    frame = staticmethod(frame)
     parse = staticmethod(parse)
 
     def __init__(self, *, client: bool = False, ready: bool = True, config: Http2Config | None = None) -> None:
@@ -129,32 +104,6 @@ class Wire:
         """HEADERS in one frame."""
         block = self.encoder.encode(tuple(fields))
         return frame(HEADERS, END_HEADERS | (END_STREAM if end else 0), stream_id, block)
-
-    @staticmethod
-    def data(stream_id: int, data: bytes = b"", *, end: bool = False) -> bytes:
-        """DATA."""
-        return frame(DATA, END_STREAM if end else 0, stream_id, data)
-
-    @staticmethod
-    def settings(values: Iterable[tuple[int, int]] = (), *, ack: bool = False) -> bytes:
-        """SETTINGS."""
-        body = b"".join(name.to_bytes(2, "big") + value.to_bytes(4, "big") for name, value in values)
-        return frame(SETTINGS, ACK if ack else 0, 0, body)
-
-    @staticmethod
-    def reset(stream_id: int, code: int = 8) -> bytes:
-        """RST_STREAM."""
-        return frame(RST_STREAM, 0, stream_id, code.to_bytes(4, "big"))
-
-    @staticmethod
-    def window(stream_id: int, increment: int) -> bytes:
-        """WINDOW_UPDATE."""
-        return frame(WINDOW_UPDATE, 0, stream_id, increment.to_bytes(4, "big"))
-
-    @staticmethod
-    def ping(data: bytes = b"12345678", *, ack: bool = False) -> bytes:
-        """PING."""
-        return frame(PING, ACK if ack else 0, 0, data)
 
     @staticmethod
     def content(events: Iterable[Event], stream_id: int = 1) -> bytes:

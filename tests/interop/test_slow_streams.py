@@ -6,10 +6,13 @@ import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 import orbit_lite.grpcio
 from orbit_lite.rpc import Channel, Server, ServerConfig, TransportConfig
+from tests.helpers.echo import Service, echo_each
+from tests.helpers.loopback import listening
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.server
 grpc = pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
@@ -20,25 +23,14 @@ OPTIONS = [("grpc.enable_http_proxy", 0), ("grpc.http2.bdp_probe", 0)]
 LIBRARIES = {"grpcio": grpc, "drop-in": orbit_lite.grpcio}
 
 
-class Echo:
-    """A handler whose replies are not read stops reading, too."""
-
-    async def echo(self, call):
-        async for row in call:
-            await call.send_message(row)
-
-    def __mapping__(self):
-        return {PATH: Handler(self.echo, Cardinality.STREAM_STREAM, bytes, bytes)}
-
-
 async def serve(stack, kind, **config):
     async def echo(rows, context):
         async for row in rows:
             yield row
 
     if kind == "ours":
-        server = await stack.enter_async_context(Server([Echo()], config=ServerConfig(**config)))
-        await server.start("127.0.0.1", 0)
+        echo = Service(echo_each, Cardinality.STREAM_STREAM, message=bytes, path=PATH)
+        server = await stack.enter_async_context(listening(Server([echo], config=ServerConfig(**config))))
         return server.port
     library = LIBRARIES[kind]
     methods = {"Echo": library.stream_stream_rpc_method_handler(echo)}
@@ -100,8 +92,7 @@ async def test_grpcio_learns_which_setting_has_ended_its_stream(server, caplog):
         port = await serve(stack, server, max_waiting=3 * MIB)
         channel = await stack.enter_async_context(grpc.aio.insecure_channel(f"127.0.0.1:{port}", OPTIONS))
         calls = [channel.unary_stream(PATH)(bytes(MIB)) for _ in range(2)]
-        while "max_waiting" not in caplog.text:  # noqa: ASYNC110  # the server tells only its log
-            await asyncio.sleep(0.01)
+        await until(lambda: "max_waiting" in caplog.text)  # the server tells only its log
         ends = await asyncio.gather(*map(read, calls), return_exceptions=True)
         (error,) = [end for end in ends if isinstance(end, grpc.RpcError)]
         assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED

@@ -11,6 +11,7 @@ from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.server_connection import ServerConnection
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.metadata import Headers
+from tests.helpers.waiting import settle
 
 
 def give(protocol: asyncio.BufferedProtocol, data: bytes) -> None:
@@ -96,8 +97,7 @@ class Pair:
 
     async def settle(self) -> None:
         """Wait until all data in transit has arrived."""
-        for _ in range(20):
-            await asyncio.sleep(0)
+        await settle()
 
 
 REQUEST: Headers = (

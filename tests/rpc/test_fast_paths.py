@@ -34,6 +34,7 @@ from orbit_proto.orbit.shared import (
 )
 from tests import needs
 from tests.helpers.idle_time import idle_time
+from tests.helpers.loopback import listening
 
 ROOT = Path(__file__).parents[2]
 LIMIT = 200_000
@@ -127,28 +128,29 @@ async def story() -> list[object]:
     """Make calls with every possible result, alone and in parallel. Return the results."""
     health, told = Health(), []
     config = ServerConfig(max_message_size=LIMIT)
-    async with Server([health, Streams()], config=config) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port, config=TransportConfig(max_message_size=LIMIT)) as channel:
-            check = HealthServiceStub(channel).check
-            wishes = ["", "a", "wait", "metadata", "own error", "defect", "nothing", "too much"]
-            wishes += ["x" * 60_000, "x" * LIMIT]
-            # The second time much is remembered.
-            told += [await outcome(check(HealthCheckRequest(wish), timeout=20.0)) for wish in wishes * 2]
-            told.append(await outcome(check(HealthCheckRequest("for ever"), timeout=0.5)))  # the handler must start
-            told.append(await outcome(check(HealthCheckRequest("late"), timeout=0.0)))
-            health.waits.clear()
-            cancelled = asyncio.create_task(check(HealthCheckRequest("for ever"), timeout=20.0))
-            await health.waits.wait()
-            cancelled.cancel()
-            await asyncio.wait([cancelled])
-            told.append(cancelled.cancelled())
-            many = [check(HealthCheckRequest(wishes[number % 4] + "!" * number), timeout=20.0) for number in range(150)]
-            told += await asyncio.gather(*map(outcome, many))
-            few, row = [NodeIdProto("a", "xyz")], [NodeIdProto(f"n{number}", "xy") for number in range(400)]
-            for kind in Cardinality:
-                for messages in (few, row, [*few, NodeIdProto("stop"), *few], [NodeIdProto("x" * 60_000, "x")]):
-                    told.append([kind.name, *await streamed(channel, kind, messages)])  # type: ignore[misc]
+    async with (
+        listening(Server([health, Streams()], config=config)) as server,
+        Channel("127.0.0.1", server.port, config=TransportConfig(max_message_size=LIMIT)) as channel,
+    ):
+        check = HealthServiceStub(channel).check
+        wishes = ["", "a", "wait", "metadata", "own error", "defect", "nothing", "too much"]
+        wishes += ["x" * 60_000, "x" * LIMIT]
+        # The second time much is remembered.
+        told += [await outcome(check(HealthCheckRequest(wish), timeout=20.0)) for wish in wishes * 2]
+        told.append(await outcome(check(HealthCheckRequest("for ever"), timeout=0.5)))  # the handler must start
+        told.append(await outcome(check(HealthCheckRequest("late"), timeout=0.0)))
+        health.waits.clear()
+        cancelled = asyncio.create_task(check(HealthCheckRequest("for ever"), timeout=20.0))
+        await health.waits.wait()
+        cancelled.cancel()
+        await asyncio.wait([cancelled])
+        told.append(cancelled.cancelled())
+        many = [check(HealthCheckRequest(wishes[number % 4] + "!" * number), timeout=20.0) for number in range(150)]
+        told += await asyncio.gather(*map(outcome, many))
+        few, row = [NodeIdProto("a", "xyz")], [NodeIdProto(f"n{number}", "xy") for number in range(400)]
+        for kind in Cardinality:
+            for messages in (few, row, [*few, NodeIdProto("stop"), *few], [NodeIdProto("x" * 60_000, "x")]):
+                told.append([kind.name, *await streamed(channel, kind, messages)])  # type: ignore[misc]
     return [told, sorted(health.log)]
 
 

@@ -27,6 +27,7 @@ from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 from tests.helpers.echo import PATH, Service, echo_once
+from tests.helpers.loopback import listening
 from tests.rpc.both_libraries import connected
 
 CLIENT_EVENTS = "SendRequest SendMessage RecvInitialMetadata RecvMessage RecvTrailingMetadata"
@@ -238,11 +239,8 @@ async def test_both_kinds_of_stub_of_betterproto2_work(serve, cardinality):
 @pytest.mark.parametrize("client", [grpclib.client, rpc], ids=["grpclib", "ours"])
 @pytest.mark.parametrize("cardinality", Cardinality)
 async def test_a_call_knows_its_peer_once_the_request_is_sent(client, cardinality):
-    async def handler(stream):
-        await stream.send_message(await stream.recv_message())
-
     async with (
-        connected(Service(handler, cardinality), client) as (channel, server),
+        connected(Service(echo_once, cardinality), client) as (channel, server),
         channel.request(PATH, cardinality, StringValue, StringValue) as stream,
     ):
         await stream.send_message(StringValue("a"), end=True)
@@ -372,8 +370,7 @@ async def test_a_server_warns_once_of_clients_without_alpn_and_its_advice_works(
     serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     serving.load_cert_chain(pem)
     calling = ssl.create_default_context(cafile=pem)
-    async with rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)]) as server:
-        await server.start("127.0.0.1", 0, ssl=serving)
+    async with listening(rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)]), ssl=serving) as server:
         for _ in range(2):
             with pytest.raises((StreamTerminatedError, OSError)):
                 await ask()

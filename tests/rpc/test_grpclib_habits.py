@@ -22,6 +22,7 @@ from orbit_lite.actors.raised import read_exception, write_exception
 from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthStub
 from tests.helpers.echo import PATH, Service, echo_once
+from tests.helpers.loopback import listening
 from tests.rpc.both_libraries import connected
 
 PEM = Path(__file__).with_name("localhost.pem")
@@ -72,8 +73,7 @@ async def test_a_subclass_that_makes_its_own_connections_must_name_their_replace
         def __getattr__(self, name):
             return name
 
-    async with rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)])) as server:
         for kind, proxy in ((rpc.Channel, None), (Lazy, None), (Tunnelled, False)):
             async with kind("127.0.0.1", server.port, proxy=proxy) as channel:
                 assert await say(channel) == StringValue("x")

@@ -11,24 +11,17 @@ from queue import SimpleQueue
 
 import pytest
 from betterproto.lib.google.protobuf import BytesValue
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 from orbit_lite.rpc import Channel, Server
+from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.repeated(by="variants")
 
-PATH = "/test.Stream/Call"
 SHAPE = Cardinality.STREAM_STREAM
 #: Rows of messages between two computations, by their sizes. The large ones do not fit into the system's buffer.
 ROWS = [[1], [1], [1, 1, 1], [1] * 100, [200_000], [1], [3_000_000], [1, 70_000, 1]]
-
-
-class Service:
-    def __init__(self, handler):
-        self.handler = handler
-
-    def __mapping__(self):
-        return {PATH: Handler(self.handler, SHAPE, BytesValue, BytesValue)}
 
 
 @asynccontextmanager
@@ -72,8 +65,7 @@ async def test_a_reply_leaves_before_its_handler_computes():
             await call.end()
             await arrivals.receive(call)
 
-    async with Server([Service(handler)]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Service(handler, SHAPE, message=BytesValue)])) as server:
         await asyncio.to_thread(asyncio.run, client())
     assert arrivals.rows == ROWS
 
@@ -92,8 +84,7 @@ async def test_initial_metadata_leaves_before_its_handler_computes():
             has_arrived.set()
             return [reply.value async for reply in call]
 
-    async with Server([Service(handler)]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Service(handler, SHAPE, message=BytesValue)])) as server:
         assert await asyncio.to_thread(asyncio.run, client()) == [b"in time"]
 
 
@@ -116,7 +107,6 @@ async def test_a_request_and_the_end_of_requests_leave_before_their_caller_compu
                 await call.end()
             assert has_ended.wait(20)
 
-    async with Server([Service(handler)]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Service(handler, SHAPE, message=BytesValue)])) as server:
         await asyncio.to_thread(asyncio.run, client())
     assert arrivals.rows == ROWS

@@ -15,6 +15,7 @@ from grpclib.const import Cardinality
 from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, NotFound, RetryConfig, TransportConfig, Unavailable
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.telemetry import tracing
+from tests.helpers.echo import exchange
 from tests.rpc.web.hosting import both_carriers
 
 PATH, NAME = "/test.Echo/Call", "test.Echo/Call"
@@ -159,9 +160,7 @@ async def ask_once(channel):
 
 
 async def ask_for_stream(channel):
-    async with channel.request(PATH, Cardinality.UNARY_STREAM, StringValue, StringValue) as call:
-        await call.send_message(StringValue("a"), end=True)
-        await call.recv_message()
+    await exchange(channel, StringValue("a"), Cardinality.UNARY_STREAM, path=PATH)
 
 
 @pytest.mark.parametrize("ask", [ask_once, ask_for_stream])

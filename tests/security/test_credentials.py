@@ -19,6 +19,7 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.signing.tools import BACKDATED
 from tests import needs
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.quick
 
@@ -204,9 +205,7 @@ async def test_files_are_watched(authority, place, tmp_path, monkeypatch, has_th
     authority.issue(NODE.uri, into=tmp_path / "1")
     if not has_threads:
         monkeypatch.setattr("threading.Thread.start", refuse)
-    async with asyncio.timeout(10):
-        while credentials.for_server() is before:  # noqa: ASYNC110  # nobody is told
-            await asyncio.sleep(0.001)
+    await until(lambda: credentials.for_server() is not before, within=10)  # nobody is told
     assert watching.cancel(), "the watch has ended with the first change"
 
 

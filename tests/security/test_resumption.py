@@ -10,6 +10,7 @@ from orbit_lite.rpc import Cardinality, Channel, Server, current_call
 from orbit_lite.rpc.tls import FixedCredentials
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.pypy
 
@@ -40,8 +41,7 @@ async def test_calls_go_on_when_the_old_certificate_expires(authority, monkeypat
     peer = ClusterCredentials(files, "shop", require_client_certificate=is_required)
     serving, calling = (context, peer) if renewing == "server" else (peer, FixedCredentials(context))
 
-    async with Server([Service(name_the_caller, Cardinality.UNARY_UNARY)]) as server:
-        await server.start("127.0.0.1", 0, ssl=serving)
+    async with listening(Server([Service(name_the_caller, Cardinality.UNARY_UNARY)]), ssl=serving) as server:
         name, _ = await ask(server, calling)
         assert await ask(server, calling) == (name, True)
 

@@ -16,23 +16,14 @@ from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
-from grpclib.const import Cardinality, Handler
 
 from orbit_lite.rpc import ConnectionPool, PoolConfig, Server, ServerConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
+from tests.helpers.echo import PATH, Service
 
 pytestmark = pytest.mark.repeated(by="soak")
 
-PATH = "/test.Echo/Call"
 ROTATIONS = int(os.environ.get("ROTATIONS", "100"))
-
-
-class Echo:
-    def __mapping__(self) -> dict[str, Handler]:
-        return {PATH: Handler(self.call, Cardinality.UNARY_UNARY, StringValue, StringValue)}
-
-    async def call(self, stream: Any) -> None:
-        await stream.send_message(await stream.recv_message())
 
 
 @dataclass
@@ -100,7 +91,10 @@ async def test_no_call_is_lost_while_certificates_change(
             calls += 1
             assert (await call(StringValue(str(calls)))).value
 
-    async with Server([Echo()], config=config) as server, ConnectionPool(ssl=of_client[1], pool=PoolConfig()) as pool:
+    async with (
+        Server([Service()], config=config) as server,
+        ConnectionPool(ssl=of_client[1], pool=PoolConfig()) as pool,
+    ):
         await server.start("127.0.0.1", 0, ssl=of_server[1])
         channel = pool.channel(f"127.0.0.1:{server.port}", retry=False)
         async with asyncio.TaskGroup() as group:

@@ -5,13 +5,13 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from contextlib import closing, suppress
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 from grpclib.const import Cardinality
 
+from tests.helpers.waiting import block_until
 from tests.interop.web.programs import ROOT
 from tests.laws.serving.apps.probe import Note
 from tests.laws.serving.callers import Cell, Outcome
@@ -24,16 +24,6 @@ from orbit_lite.rpc import AsgiServer
 
 app = AsgiServer(with_limits(stall_timeout=3))
 """
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        with suppress(OSError):
-            if condition():
-                return
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +42,7 @@ def granian(tmp_path_factory):
     environ = os.environ | {"PYTHONPATH": str(ROOT / "tests/laws/serving/apps")}
     with subprocess.Popen(command, cwd=folder, env=environ, start_new_session=True) as process:
         try:
-            wait_until(listens)
+            block_until(listens, every=0.05, within=PATIENCE, ignoring=[OSError])
             yield SimpleNamespace(http_port=port, events=folder / "events")
         finally:
             os.killpg(process.pid, signal.SIGKILL)
@@ -73,7 +63,17 @@ def test_the_handler_ends_if_its_caller_leaves_or_stalls(granian, name):
     with closing(PacedHttp(granian.http_port, "web")) as call:
         call.begin(Cardinality.UNARY_STREAM, b"", {"name": name, **asked})
         call.send()
-        wait_until(lambda: f"{name} began" in granian.events.read_text("utf-8"))
+        block_until(
+            lambda: f"{name} began" in granian.events.read_text("utf-8"),
+            every=0.05,
+            within=PATIENCE,
+            ignoring=[OSError],
+        )
         if name == "leaves":
             call.close()
-        wait_until(lambda: f"{name} ended" in granian.events.read_text("utf-8"))
+        block_until(
+            lambda: f"{name} ended" in granian.events.read_text("utf-8"),
+            every=0.05,
+            within=PATIENCE,
+            ignoring=[OSError],
+        )

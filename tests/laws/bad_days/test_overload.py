@@ -2,7 +2,6 @@
 
 import asyncio
 import statistics
-import time
 from functools import partial
 
 import pytest
@@ -14,6 +13,7 @@ from orbit_lite.services import OrbitHealthService, raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit.shared import HealthCheckRequest, HealthServiceStub
 from tests import needs
+from tests.helpers.waiting import seconds_for
 from tests.laws.bad_days.stage import HOST, WRITE, Stock
 
 pytestmark = needs.fast_paths  # without them, no handler begins within its connection's turn
@@ -61,12 +61,6 @@ async def overload(stock, connections, ssl=None):
         stock.callback(task.cancel)
     await asyncio.sleep(25)
     return tasks
-
-
-async def seconds_for(awaitable):
-    began = time.monotonic()
-    await awaitable
-    return time.monotonic() - began
 
 
 @pytest.mark.parametrize("connections", [4, 60])

@@ -10,7 +10,7 @@ from hyperframe.frame import GoAwayFrame, HeadersFrame, SettingsFrame
 from orbit_lite import rpc
 from orbit_lite.errors import Executed
 from orbit_lite.grpcio import aio
-from tests.helpers.raw_peer import PREFACE
+from tests.helpers.frames import PREFACE
 from tests.laws.bad_days.stage import HOST, WATCH, WRITE, Stock, call_on, errors_of
 
 

@@ -12,6 +12,8 @@ from orbit_lite import rpc
 from orbit_lite.rpc.wire import zstd as frames
 from relay import Relay
 from tests import needs
+from tests.helpers.echo import echo_once
+from tests.helpers.loopback import listening
 from tests.rpc.web.hosting import hosted
 
 pytestmark = needs.zstd
@@ -25,13 +27,10 @@ BOMB = b"\x28\xb5\x2f\xfd\x00\x50" + b"\x02\x00\x10x" * 8191 + b"\x03\x00\x10x"
 
 
 class Service:
-    async def echo(self, call):
-        await call.send_message(await call.recv_message())
-
     def __mapping__(self):
         return {
-            ECHO: Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes),
-            REPEAT: Handler(self.echo, Cardinality.UNARY_STREAM, bytes, bytes),
+            ECHO: Handler(echo_once, Cardinality.UNARY_UNARY, bytes, bytes),
+            REPEAT: Handler(echo_once, Cardinality.UNARY_STREAM, bytes, bytes),
         }
 
 
@@ -61,8 +60,7 @@ async def start(stack, client, config):
     if client == "web":
         pytest.importorskip("uvicorn")
         return (await stack.enter_async_context(hosted(rpc.AsgiServer([Service()], config=config)))).port
-    server = await stack.enter_async_context(rpc.Server([Service()], config=config))
-    await server.start("127.0.0.1", 0)
+    server = await stack.enter_async_context(listening(rpc.Server([Service()], config=config)))
     return server.port
 
 

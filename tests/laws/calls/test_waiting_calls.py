@@ -16,6 +16,7 @@ import orbit_lite.grpcio as grpc
 from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.assignment import Waiter
+from tests.helpers.loopback import listening
 from tests.helpers.tracing import on_each_call
 
 PATH = "/law.Calls/Wait"
@@ -43,8 +44,7 @@ def address_of(listener):
 
 async def full(stack):
     config = rpc.ServerConfig(max_concurrent_streams=2, max_queue_time=None)
-    server = await stack.enter_async_context(rpc.Server([Service()], config=config))
-    await server.start("127.0.0.1", 0)
+    server = await stack.enter_async_context(listening(rpc.Server([Service()], config=config)))
     return f"127.0.0.1:{server.port}"
 
 

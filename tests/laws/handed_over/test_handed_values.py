@@ -17,11 +17,8 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.services import GrpcRaftTransport, GrpcTransactionMessageSender
 from orbit_lite.storage import SqliteLogStore
 from orbit_proto.orbit.shared import ConnectionServiceBase, ConnectionServiceStub, MessageProto, NodeIdProto
-from orbit_proto.orbit.transactions import (
-    BroadcastMessageResponse,
-    TransactionMessageResponse,
-    TransactionServiceBase,
-)
+from orbit_proto.orbit.transactions import BroadcastMessageResponse, TransactionMessageResponse, TransactionServiceBase
+from tests.helpers.loopback import connected_to, listening
 from tests.laws.handed_over.scene import RETRYING, cells, connect
 from tests.laws.neighbours.scene import HOST
 
@@ -127,10 +124,8 @@ class InAThread(ConnectionServiceBase):
 
 @pytest.mark.parametrize("handler", [OnTheLoop, InAThread])
 async def test_a_handler_may_reuse_its_reply(handler):
-    async with rpc.Server([handler()]) as server:
-        await server.start(HOST, 0)
-        async with rpc.Channel(HOST, server.port) as channel:
-            keys = [reply.source.key async for reply in ConnectionServiceStub(channel).open_stream([])]
+    async with connected_to(rpc.Server([handler()])) as channel:
+        keys = [reply.source.key async for reply in ConnectionServiceStub(channel).open_stream([])]
     assert keys == [str(number) for number in range(100)]
 
 
@@ -194,8 +189,7 @@ async def test_a_transaction_message_counts_as_it_was_when_it_was_sent(is_broadc
     transaction = TransactionId("t", NodeId("a"), datetime(2026, 1, 1, tzinfo=UTC))
     message = Prepare(transaction, [TransactionOperation("1", target, "debit", data)], 10)
     config = rpc.TransportConfig(retry_backoff_initial=0.001)
-    async with rpc.Server([participant]) as server:
-        await server.start(HOST, 0)
+    async with listening(rpc.Server([participant])) as server:
         participant.address = f"{HOST}:{server.port}"
         async with GrpcTransactionMessageSender(NodeId("a"), participant, config) as sender:
             asyncio.get_running_loop().call_soon(data.clear)

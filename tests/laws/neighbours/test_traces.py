@@ -14,6 +14,7 @@ from betterproto.lib.google.protobuf import StringValue
 from orbit_lite import OrbitError, rpc
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.telemetry import tracing
+from tests.helpers.waiting import until
 from tests.laws.neighbours.scene import CLIENTS, KINDS, PATHS, RETRYING, STUBS, WORD, cells, connect, kinds_of
 
 pytest.importorskip("opentelemetry.sdk")
@@ -36,9 +37,7 @@ def failed(spans):
 
 
 async def check_whole_trace(spans, attempts):
-    async with asyncio.timeout(20):
-        while len(of_kind(spans, "SERVER")) < attempts:  # noqa: ASYNC110  # the exporter tells nobody
-            await asyncio.sleep(0.001)
+    await until(lambda: len(of_kind(spans, "SERVER")) >= attempts, within=20)  # the exporter tells nobody
     finished = spans.get_finished_spans()
     client_ids = sorted(span.context.span_id for span in of_kind(spans, "CLIENT"))
     assert len(client_ids) == attempts

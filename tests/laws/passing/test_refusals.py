@@ -27,6 +27,7 @@ from orbit_lite import (
 from orbit_lite.errors import ClusterError, DrainingError
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.rpc import PermissionDenied, Unauthenticated, Unavailable, current_call, in_thread, status_of
+from tests.helpers.loopback import listening
 from tests.laws.passing.clients import CLIENTS, RETRYING, by_channel, by_pool
 from tests.laws.passing.scene import NOTIFY, PAY, WAYS, Service, failure_of, nothing, notify, raising, refusing
 
@@ -258,8 +259,7 @@ async def test_a_handler_of_the_drop_in_cannot_say_no_by_its_trailers(scene, sta
 
 async def test_the_function_of_a_pool_runs_once_and_each_of_its_calls_is_retried(scene):
     payments, mail = Service(nothing), Service(refusing(LoadShed("too much mail")), NOTIFY)
-    server = await scene.enter_async_context(Server([payments, mail]))
-    await server.start("127.0.0.1", 0)
+    server = await scene.enter_async_context(listening(Server([payments, mail])))
 
     async def pay_and_notify(channel):
         await channel.unary_unary(PAY, b"", bytes)
@@ -301,8 +301,7 @@ class Orders:
         return json.dumps(await self.work(request.method))
 
     async def actor(self, scene):
-        server = await scene.enter_async_context(Server([OrbitConnectionService(NodeId("shop"), self)]))
-        await server.start("127.0.0.1", 0)
+        server = await scene.enter_async_context(listening(Server([OrbitConnectionService(NodeId("shop"), self)])))
         client = await scene.enter_async_context(OrbitClient(f"http://127.0.0.1:{server.port}"))
         return client.actor("Orders", "77")
 

@@ -29,8 +29,8 @@ from orbit_lite.rpc import (
     current_deadline,
     deadline_scope,
 )
+from tests.helpers.echo import PATH
 
-PATH = "/test.Echo/Call"
 REQUEST = StringValue("a")
 #: Seconds: a limit that a test waits for, one that no test reaches, and the time of a whole call.
 SHORT = 0.02

@@ -8,6 +8,7 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import BlockingChannel, Cardinality, Channel, Server
 from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import listening
 
 
 async def tell_authority(call):
@@ -34,8 +35,7 @@ async def test_requests_name_the_authority_and_tls_verifies_its_host(authority, 
         with BlockingChannel("127.0.0.1", port, ssl=for_client, **names) as channel:
             return StringValue.FromString(channel.unary_unary(PATH)(b"")).value
 
-    async with Server([Service(tell_authority, Cardinality.UNARY_UNARY)]) as server:
-        await server.start("127.0.0.1", 0, ssl=for_server)
+    async with listening(Server([Service(tell_authority, Cardinality.UNARY_UNARY)]), ssl=for_server) as server:
         assert await asyncio.to_thread(call, server.port) == expected.format(port=server.port)
 
 
@@ -49,8 +49,7 @@ async def test_a_channel_from_a_url_takes_an_authority(authority):
         with BlockingChannel.from_url(url, **options) as channel:
             return StringValue.FromString(channel.unary_unary(PATH)(b""))
 
-    async with Server([Service(tell_authority, Cardinality.UNARY_UNARY)]) as server:
-        await server.start("127.0.0.1", 0, ssl=for_server)
+    async with listening(Server([Service(tell_authority, Cardinality.UNARY_UNARY)]), ssl=for_server) as server:
         url = f"https://127.0.0.1:{server.port}"
         async with Channel.from_url(url, **options) as channel:
             assert (await channel.unary_unary(PATH, b"", StringValue)).value == "shop.test"

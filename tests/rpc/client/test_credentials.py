@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 
-from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, MetadataError, current_call
-
-PATH = "/test.Echo/Call"
+from orbit_lite.rpc import Channel, ConnectionPool, MetadataError, current_call
+from tests.helpers.echo import PATH, exchange
 
 
 @pytest.mark.parametrize("kind", ["channel", "pool"])
@@ -29,9 +28,7 @@ async def test_metadata_that_is_given_once_goes_with_every_call(serve: Any, kind
             expected = " ".join(map(str, [*shown.items(), *(extra or {}).items()]))
             reply = await channel.unary_unary(PATH, StringValue("x"), StringValue, metadata=extra)
             assert reply.value == expected
-            async with channel.request(PATH, Cardinality.UNARY_UNARY, StringValue, StringValue, metadata=extra) as call:
-                await call.send_message(StringValue("x"), end=True)
-                answer = await call.recv_message()
+            answer = await exchange(channel, StringValue("x"), metadata=extra)
             assert answer is not None
             assert answer.value == expected
 

@@ -18,11 +18,11 @@ from orbit_lite.rpc import (
     Unavailable,
 )
 from tests.helpers.echo import PATH
+from tests.helpers.frames import OK
 
 #: More than the first window, which the proxy does not extend: the client cannot finish sending it.
 LARGE = StringValue("x" * 100_000)
 SMALL = StringValue("x")
-OK = [("grpc-status", "0")]
 BAD_GATEWAY = [(":status", "502"), ("content-type", "text/html")]
 MOMENTS = ["before", "during", "after"]
 #: What follows the page's headers.

@@ -14,6 +14,7 @@ from orbit_lite._base.fast import FAST
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import ClientCall, ConnectionPool, Deadline, NotFound, Server
 from orbit_lite.rpc.client.calls.stream import ClientStream
+from tests.helpers.loopback import listening
 
 PATH = "/test.Shop/Buy"
 
@@ -125,8 +126,7 @@ async def story(ask, request, moment, act):
         finally:
             await act_at("after")
 
-    async with Server([shop]) as server, ConnectionPool(interceptors=[watch]) as pool:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([shop])) as server, ConnectionPool(interceptors=[watch]) as pool:
         channel = pool.channel(f"127.0.0.1:{server.port}", retry=False)
         for _ in range(2):
             await by_stub(channel, b"warm")
@@ -154,8 +154,7 @@ async def test_a_usual_interceptor_needs_no_stream(monkeypatch):
         call.metadata = {"token": f"{call.method.path} {call.deadline is None} {len(call.metadata)}"}
         yield
 
-    async with Server([Shop()]) as server, ConnectionPool(interceptors=[sign, sign]) as pool:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Shop()])) as server, ConnectionPool(interceptors=[sign, sign]) as pool:
         channel = await pool.get_connection(f"127.0.0.1:{server.port}")
         made, make = [], ClientStream.__init__
         monkeypatch.setattr(ClientStream, "__init__", lambda *arguments: made.append(make(*arguments)))

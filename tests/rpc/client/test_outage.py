@@ -4,14 +4,13 @@ import asyncio
 import socket
 
 import pytest
-from grpclib.const import Cardinality, Handler
 
 from orbit_lite import rpc
 from orbit_lite.errors import ConnectError
 from orbit_lite.testing.clock import virtual_time
+from tests.helpers.echo import PATH, Service
 from tests.rpc.virtual import route_to
 
-PATH = "/test.Echo/Call"
 FOR_READY = {"methodConfig": [{"name": [{}], "waitForReady": True}]}
 CHANNELS = {
     "channel": lambda: rpc.Channel("127.0.0.1", 7001, wait_for_ready=True),
@@ -19,15 +18,14 @@ CHANNELS = {
 }
 
 
-class Echo:
-    async def echo(self, call):
-        request = await call.recv_message()
-        if request == b"fail":
-            raise rpc.Unavailable("broken")
-        await call.send_message(request)
+async def echo_or_fail(call):
+    request = await call.recv_message()
+    if request == b"fail":
+        raise rpc.Unavailable("broken")
+    await call.send_message(request)
 
-    def __mapping__(self):
-        return {PATH: Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes)}
+
+ECHO = Service(echo_or_fail, message=bytes)
 
 
 def refuse():
@@ -42,7 +40,7 @@ def start(channel, *timeouts):
 @virtual_time
 async def test_calls_go_on_when_the_server_returns_although_the_oldest_have_left(kind, virtual_monotonic):
     route_to(refuse)
-    async with CHANNELS[kind]() as channel, rpc.Server([Echo()]) as server:
+    async with CHANNELS[kind]() as channel, rpc.Server([ECHO]) as server:
         cancelled, expired, *calls = start(channel, 60, 3, 60, 60, 60)
         await asyncio.sleep(2)
         cancelled.cancel()
@@ -66,7 +64,7 @@ async def test_closing_fails_all_waiting_calls_at_once(kind, virtual_monotonic):
 
 @virtual_time
 async def test_calls_go_on_when_a_breaker_closes(virtual_monotonic):
-    async with rpc.Server([Echo()]) as server, rpc.ConnectionPool(breaker=rpc.BreakerConfig(failures=1)) as pool:
+    async with rpc.Server([ECHO]) as server, rpc.ConnectionPool(breaker=rpc.BreakerConfig(failures=1)) as pool:
         route_to(server._maker())
         channel = rpc.BalancedChannel("127.0.0.1:7001", pool=pool, service_config=FOR_READY)
         with pytest.raises(rpc.Unavailable):
@@ -85,7 +83,7 @@ def test_a_call_does_not_wait_behind_the_call_of_a_resting_loop():
     async def finish():
         (call,) = start(channel, 30)
         await asyncio.sleep(0.01)
-        async with rpc.Server([Echo()]) as server:
+        async with rpc.Server([ECHO]) as server:
             await server.start(sock=reserved)
             return await call
 

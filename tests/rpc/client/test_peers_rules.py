@@ -27,6 +27,7 @@ from orbit_lite.rpc.client.balance.rules import Hedging
 from orbit_lite.rpc.client.retry import RetryBudget
 from orbit_lite.rpc.link.sockets import peer_of
 from orbit_lite.rpc.wire.metadata import NOTHING
+from tests.helpers.echo import exchange
 
 PATH = "/test.Shop/Buy"
 PATIENCE = 20.0
@@ -72,9 +73,7 @@ async def by_stub(channel, request=b"", **options):
 
 
 async def by_request(channel, request=b"", cardinality=Cardinality.UNARY_UNARY, **options):
-    async with channel.request(PATH, cardinality, bytes, bytes, timeout=PATIENCE, **options) as call:
-        await call.send_message(request, end=True)
-        return await call.recv_message()
+    return await exchange(channel, request, cardinality, path=PATH, timeout=PATIENCE, **options)
 
 
 async def by_stream(channel, **options):

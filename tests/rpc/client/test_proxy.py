@@ -28,6 +28,7 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.client.proxy import proxy_of
 from orbit_lite.rpc.tls import client_context
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
+from tests.helpers.loopback import listening
 from tests.rpc.web.hosting import hosted
 
 PEM = str(Path(__file__).parents[1] / "localhost.pem")
@@ -51,8 +52,7 @@ def no_variables(monkeypatch):
 
 @pytest.fixture
 async def port():
-    async with Server([Health()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Health()])) as server:
         yield server.port
 
 
@@ -103,8 +103,7 @@ async def scripted(answer, port=None):
 async def test_a_call_goes_through_a_real_proxy_with_a_password(tinyproxy, has_tls):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(PEM)
-    async with Server([Health()]) as server:
-        await server.start("127.0.0.1", 0, ssl=context if has_tls else None)
+    async with listening(Server([Health()]), ssl=context if has_tls else None) as server:
         proxy = f"http://ann:s%65same@localhost:{tinyproxy}/"
         async with Channel("localhost", server.port, ssl=has_tls and client_context(PEM), proxy=proxy) as channel:
             await check(channel)

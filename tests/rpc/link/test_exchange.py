@@ -19,12 +19,11 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import PREFIX
 from tests import needs
 from tests.helpers.echo import PATH
+from tests.helpers.frames import HEAD, OK
 from tests.helpers.raw_peer import RawPeer
 
 pytestmark = needs.fast_paths
 
-HEAD = [(":status", "200"), ("content-type", "application/grpc")]
-OK = [("grpc-status", "0")]
 REPLY = PREFIX.pack(0, 2) + b"hi"
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -13,9 +13,8 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.frames import ping_frame, settings_frame
 from orbit_lite.rpc.link import hush
 from orbit_lite.rpc.link.stream import Stream
-
-if TYPE_CHECKING:
-    from tests.rpc.pairs import Pair
+from tests.helpers.waiting import until
+from tests.rpc.pairs import Pair
 
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 PING, PONG = ping_frame(b"12345678"), ping_frame(b"12345678", ack=True)
@@ -49,9 +48,7 @@ async def test_a_ping_is_answered_once_the_server_is_silent(pair: Any, monkeypat
     monkeypatch.setattr(hush, "LONGEST", 3600.0)
     joined, _ = await leaving(pair)
     for _ in range(2):
-        async with asyncio.timeout(10):
-            while not joined.to_server.written:  # noqa: ASYNC110  # a transport has no event for it
-                await asyncio.sleep(hush.SILENCE)
+        await until(lambda: joined.to_server.written, every=hush.SILENCE, within=10)
         assert joined.to_server.written == PONG
         joined.to_server.written.clear()
         joined.to_client.write(PING)

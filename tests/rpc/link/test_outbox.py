@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tests import needs
-
-if TYPE_CHECKING:
-    from tests.rpc.pairs import Pair
+from tests.rpc.pairs import Pair
 
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
 

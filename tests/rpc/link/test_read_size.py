@@ -2,8 +2,9 @@
 
 from grpclib.const import Cardinality, Handler
 
-from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc import Server
 from orbit_lite.rpc.link.ready_queue import ReadyQueue
+from tests.helpers.loopback import connected_to
 
 
 class Echo:
@@ -20,13 +21,11 @@ class Echo:
 async def test_an_overloaded_server_reads_as_much_at_once_as_any_other():
     """A large request gets one read for each visit, so a smaller read would slow it down in proportion."""
     echo, large = Echo(), bytes(range(256)) * 4000
-    async with Server([echo]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            await channel.unary_unary("/test.Echo/Echo", large, bytes)
-            connection = echo.connection
-            usual = len(connection.get_buffer(-1))
+    async with connected_to(Server([echo])) as channel:
+        await channel.unary_unary("/test.Echo/Echo", large, bytes)
+        connection = echo.connection
+        usual = len(connection.get_buffer(-1))
 
-            connection.settings.quota.shorten(ReadyQueue())
-            assert len(connection.get_buffer(-1)) == usual
-            assert await channel.unary_unary("/test.Echo/Echo", large, bytes) == large
+        connection.settings.quota.shorten(ReadyQueue())
+        assert len(connection.get_buffer(-1)) == usual
+        assert await channel.unary_unary("/test.Echo/Echo", large, bytes) == large

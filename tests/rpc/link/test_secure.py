@@ -14,10 +14,9 @@ from betterproto.lib.google.protobuf import StringValue
 from orbit_lite.errors import ConnectError
 from orbit_lite.rpc import Cardinality, Channel, Server
 from orbit_lite.rpc.tls import FixedCredentials
+from tests.helpers.echo import PATH, echo_once
 
 pytestmark = pytest.mark.quick
-
-PATH = "/test.Echo/Call"
 
 
 def for_server(issued: Any) -> ssl.SSLContext:
@@ -36,10 +35,7 @@ def for_client(issued: Any) -> ssl.SSLContext:
 
 @pytest.fixture
 async def server(serve: Any, authority: Any) -> Server:
-    async def echo(stream: Any) -> None:
-        await stream.send_message(await stream.recv_message())
-
-    served = await serve(echo)
+    served = await serve(echo_once)
     await served.server.start("localhost", 0, ssl=for_server(authority.issue()))
     return served.server  # type: ignore[no-any-return]
 

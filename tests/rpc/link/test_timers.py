@@ -10,11 +10,7 @@ from functools import partial
 from time import monotonic
 
 from orbit_lite.rpc.link.timers import TICK, Expiry, Timers
-
-
-async def until(condition) -> None:
-    while not condition():  # noqa: ASYNC110  # the condition has no event
-        await asyncio.sleep(TICK)
+from tests.helpers.waiting import until
 
 
 async def test_they_fire_in_order_never_early_and_once() -> None:
@@ -28,7 +24,7 @@ async def test_they_fire_in_order_never_early_and_once() -> None:
 
     for delay in (0.05, 0.0, 0.02):
         timers.start(start + delay, partial(fire, delay))
-    await until(lambda: len(fired) >= 3)
+    await until(lambda: len(fired) >= 3, every=TICK)
     assert [delay for delay, _ in fired] == [0.0, 0.02, 0.05]
     assert all(at >= delay for delay, at in fired)
     assert len(timers) == 0
@@ -49,7 +45,7 @@ async def test_what_was_cancelled_is_not_called_also_when_it_is_due() -> None:
     third = timers.start(monotonic() + 0.05, lambda: fired.append("third"))
     first.cancel()
     first.cancel()
-    await until(lambda: fired)
+    await until(lambda: fired, every=TICK)
     await asyncio.sleep(0.01 + 10 * TICK)
     assert fired == ["second"]
     second.cancel()
@@ -121,7 +117,7 @@ async def test_open_objects_expire_once_and_never_early_in_any_order_of_deadline
     start = monotonic()
     for loan, delay in zip(loans, (0.06, 0.0, 0.03), strict=True):
         expiry.add(loan, start + delay)
-    await until(lambda: all(loan.expired for loan in loans))
+    await until(lambda: all(loan.expired for loan in loans), every=TICK)
     assert [len(loan.expired) for loan in loans] == [1, 1, 1]
     assert all(loan.expired[0] >= start + delay for loan, delay in zip(loans, (0.06, 0.0, 0.03), strict=True))
 
@@ -135,7 +131,7 @@ async def test_closed_objects_and_those_without_a_deadline_do_not_expire() -> No
         expiry.add(loan, monotonic())
     open_now.remove(gone)
     free._expires = None
-    await until(lambda: late.expired)
+    await until(lambda: late.expired, every=TICK)
     assert [len(loan.expired) for loan in (gone, free, late)] == [0, 0, 1]
 
 

@@ -6,6 +6,7 @@ import asyncio
 
 from orbit_lite.rpc.link.budget import Backlog, Load
 from orbit_lite.rpc.link.waiting import PACE, Places, Watchers
+from tests.helpers.waiting import settle
 
 
 class Seats:
@@ -24,11 +25,6 @@ class Seats:
     def give_back(self) -> None:
         self.free += 1
         self.places.offer()
-
-
-async def settle() -> None:
-    for _ in range(5):
-        await asyncio.sleep(0)
 
 
 async def test_places_are_taken_in_the_order_of_asking() -> None:

@@ -9,16 +9,14 @@ from grpclib.events import RecvRequest, SendMessage, SendRequest, listen
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import AsgiServer, Channel, ResourceExhausted, Server, ServerApp, ServerConfig, Unauthenticated
+from tests.helpers.echo import echo_once, exchange
 
 ECHO, CHECK = "/test.Echo/Echo", "/grpc.health.v1.Health/Check"
 
 
 class Echo:
-    async def echo(self, stream):
-        await stream.send_message(await stream.recv_message())
-
     def __mapping__(self):
-        return dict.fromkeys((ECHO, CHECK), Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes))
+        return dict.fromkeys((ECHO, CHECK), Handler(echo_once, Cardinality.UNARY_UNARY, bytes, bytes))
 
 
 def check_token(call) -> bool:
@@ -28,9 +26,7 @@ def check_token(call) -> bool:
 
 
 async def ask(channel, path, request=b"a", **metadata):
-    async with channel.request(path, Cardinality.UNARY_UNARY, bytes, bytes, metadata=metadata) as call:
-        await call.send_message(request, end=True)
-        return await call.recv_message()
+    return await exchange(channel, request, path=path, metadata=metadata)
 
 
 @pytest.mark.parametrize("make", [Server, AsgiServer])

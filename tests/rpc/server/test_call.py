@@ -6,7 +6,7 @@ import asyncio
 import gc
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -32,15 +32,13 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.link.burst import BURST
 from orbit_lite.telemetry.metrics import BATCH
 from tests import needs
+from tests.helpers.echo import PATH, Served, echo_once
+from tests.helpers.waiting import until
 from tests.rpc.web.hosting import both_carriers
-
-if TYPE_CHECKING:
-    from tests.helpers.echo import Served
 
 pytestmark = pytest.mark.quick
 
 Serve = Callable[..., Awaitable["Served"]]
-PATH = "/test.Echo/Call"
 
 
 @both_carriers
@@ -275,8 +273,7 @@ async def test_a_request_stream_that_breaks_off_raises_in_the_handler(serve: Ser
     served = await serve(handler, Cardinality.STREAM_STREAM)
     async with served.call() as call:
         await call.send_request()
-        while not served.server.in_flight:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until(lambda: served.server.in_flight)
         await call.cancel()
     error = await outcome
     assert isinstance(error, Cancelled)
@@ -331,10 +328,7 @@ async def test_metadata_after_the_reply_is_too_late(serve: Serve) -> None:
 async def test_a_call_is_forgotten_though_what_it_called_has_left_timers_and_a_connection(serve: Serve) -> None:
     seen: list[weakref.ref[Any]] = []
 
-    async def answer(stream: Any) -> None:
-        await stream.send_message(await stream.recv_message())
-
-    inner = await serve(answer)
+    inner = await serve(echo_once)
 
     async def handler(stream: Any) -> None:
         seen.append(weakref.ref(stream))

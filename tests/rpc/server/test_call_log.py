@@ -10,6 +10,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import NotFound, Unauthenticated
 from orbit_lite.telemetry.logs import TextFormatter
 from tests.helpers.echo import PATH
+from tests.helpers.waiting import until
 from tests.rpc.web.hosting import both_carriers
 
 LOGGER = "orbit_lite.calls.server"
@@ -67,8 +68,7 @@ async def test_a_call_whose_caller_leaves_is_cancelled(serve, caplog):
     caplog.set_level(logging.DEBUG, LOGGER)
     served = await serve(handle)
     caller = asyncio.create_task(served.unary("wait"))
-    while not served.server.in_flight:  # noqa: ASYNC110
-        await asyncio.sleep(0.005)
+    await until(lambda: served.server.in_flight)
     caller.cancel()
     assert [record.status for record in await lines_of(served, caplog)] == ["CANCELLED"]
 

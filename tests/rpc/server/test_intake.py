@@ -15,7 +15,7 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.wire.framing import MessageReader
-from orbit_lite.testing.clock import run
+from orbit_lite.testing.clock import virtual_time
 
 MESSAGE = b"\0\0\0\0\3abc"
 LARGE = b"\0" + (100 * PACE).to_bytes(4, "big")
@@ -81,32 +81,28 @@ def intake(stream: Arriving, *, is_unary: bool = False) -> Intake:
     return Intake(cast(Stream, stream), MessageReader(1 << 24), is_unary=is_unary)
 
 
-def test_messages_are_read_and_their_room_is_given_back_when_they_are_complete() -> None:
-    async def scenario() -> None:
-        stream = Arriving((0.0, MESSAGE + MESSAGE[:6]), (1.0, MESSAGE[6:7]), (2.0, MESSAGE[7:]), ends=True)
-        messages = intake(stream)
-        assert await messages.next() == b"abc"
-        assert stream.reopened == 13, "all but the byte that belongs to the next message"
-        assert await messages.next() == b"abc"
-        assert stream.reopened == 16
-        assert stream.expected == [2, 1]
-        assert await messages.next() is None
-        assert stream.held == 0
-
-    run(scenario())
+@virtual_time
+async def test_messages_are_read_and_their_room_is_given_back_when_they_are_complete() -> None:
+    stream = Arriving((0.0, MESSAGE + MESSAGE[:6]), (1.0, MESSAGE[6:7]), (2.0, MESSAGE[7:]), ends=True)
+    messages = intake(stream)
+    assert await messages.next() == b"abc"
+    assert stream.reopened == 13, "all but the byte that belongs to the next message"
+    assert await messages.next() == b"abc"
+    assert stream.reopened == 16
+    assert stream.expected == [2, 1]
+    assert await messages.next() is None
+    assert stream.held == 0
 
 
-def test_the_connection_counts_incomplete_messages() -> None:
-    async def scenario() -> None:
-        stream = Arriving((5.0, MESSAGE[:7]), (8.0, MESSAGE[7:]))
-        reading = asyncio.create_task(intake(stream).next())
-        await asyncio.sleep(7.0)
-        assert stream.held == 2
-        reading.cancel()
-        await asyncio.wait([reading])
-        assert stream.held == 0
-
-    run(scenario())
+@virtual_time
+async def test_the_connection_counts_incomplete_messages() -> None:
+    stream = Arriving((5.0, MESSAGE[:7]), (8.0, MESSAGE[7:]))
+    reading = asyncio.create_task(intake(stream).next())
+    await asyncio.sleep(7.0)
+    assert stream.held == 2
+    reading.cancel()
+    await asyncio.wait([reading])
+    assert stream.held == 0
 
 
 @pytest.mark.parametrize(
@@ -120,37 +116,31 @@ def test_the_connection_counts_incomplete_messages() -> None:
     ],
     ids=["nothing", "half", "half, later", "at its pace, then no more", "byte by byte"],
 )
-def test_a_message_that_stops_ends_its_call(sent: list[tuple[float, bytes]], is_unary: bool, after: float) -> None:
-    async def scenario() -> None:
-        with pytest.raises(DeadlineExceeded, match="did not arrive in time") as caught:
-            await intake(Arriving(*sent), is_unary=is_unary).next()
-        assert asyncio.get_running_loop().time() == pytest.approx(after, abs=0.01)
-        assert (caught.value.executed is Executed.NO) is is_unary
+@virtual_time
+async def test_a_message_that_stops_ends_its_call(
+    sent: list[tuple[float, bytes]], is_unary: bool, after: float
+) -> None:
+    with pytest.raises(DeadlineExceeded, match="did not arrive in time") as caught:
+        await intake(Arriving(*sent), is_unary=is_unary).next()
+    assert asyncio.get_running_loop().time() == pytest.approx(after, abs=0.01)
+    assert (caught.value.executed is Executed.NO) is is_unary
 
-    run(scenario())
 
-
-def test_a_stream_may_rest_between_its_messages() -> None:
-    async def scenario() -> None:
-        messages = intake(Arriving((3600.0, MESSAGE), (1e6, MESSAGE)))
-        assert [await messages.next(), await messages.next()] == [b"abc", b"abc"]
-
-    run(scenario())
+@virtual_time
+async def test_a_stream_may_rest_between_its_messages() -> None:
+    messages = intake(Arriving((3600.0, MESSAGE), (1e6, MESSAGE)))
+    assert [await messages.next(), await messages.next()] == [b"abc", b"abc"]
 
 
 @pytest.mark.parametrize("change", [{"receive_timeout": None}, {"is_held_up": True}], ids=["no limit", "our doing"])
-def test_a_client_that_waits_for_the_server_is_not_late(change: dict[str, Any]) -> None:
-    async def scenario() -> None:
-        stream = Arriving((0.0, MESSAGE[:7]), (1000.0, MESSAGE[7:]))
-        vars(stream).update(change)
-        assert await intake(stream).next() == b"abc"
-
-    run(scenario())
+@virtual_time
+async def test_a_client_that_waits_for_the_server_is_not_late(change: dict[str, Any]) -> None:
+    stream = Arriving((0.0, MESSAGE[:7]), (1000.0, MESSAGE[7:]))
+    vars(stream).update(change)
+    assert await intake(stream).next() == b"abc"
 
 
-def test_a_request_that_ends_inside_a_message_is_refused() -> None:
-    async def scenario() -> None:
-        with pytest.raises(Internal, match="inside a message"):
-            await intake(Arriving((0.0, MESSAGE[:7]), ends=True)).next()
-
-    run(scenario())
+@virtual_time
+async def test_a_request_that_ends_inside_a_message_is_refused() -> None:
+    with pytest.raises(Internal, match="inside a message"):
+        await intake(Arriving((0.0, MESSAGE[:7]), ends=True)).next()

@@ -12,6 +12,8 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
 from orbit_lite.errors import Status
 from orbit_lite.rpc import Channel, Server, ServerConfig, in_thread
+from tests.helpers.loopback import listening
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.pypy
 
@@ -78,8 +80,7 @@ class Stuck:
 async def open_stuck():
     async def start(name, cardinality, *, calls=1, requests=1, timeout=1000, **options):
         service = Stuck(name, cardinality)
-        server = await stack.enter_async_context(Server([service], **options))
-        await server.start("127.0.0.1", 0)
+        server = await stack.enter_async_context(listening(Server([service], **options)))
         channel = await stack.enter_async_context(Channel("127.0.0.1", server.port))
         stack.callback(service.in_thread.set)
         stack.callback(service.in_loop.set)
@@ -100,12 +101,6 @@ async def open_stuck():
 
     async with AsyncExitStack() as stack:
         yield start
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
 
 
 def as_shown_of_a_thread(line):

@@ -15,6 +15,7 @@ from orbit_lite.cli.develop.call_target import tls_of
 from orbit_lite.rpc import Channel, ConnectionPool, Server
 from orbit_lite.rpc.tls import FixedCredentials, client_context
 from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredentials
+from tests.helpers.loopback import listening
 from tests.helpers.mutual_tls import ask, context, files
 
 pytestmark = pytest.mark.pypy
@@ -55,8 +56,7 @@ def issue(tmp_path_factory):
 
 @asynccontextmanager
 async def serving(own):
-    async with Server([]) as server:
-        await server.start("127.0.0.1", 0, ssl=ClusterCredentials(own, "shop", require_client_certificate=False))
+    async with listening(Server([]), ssl=ClusterCredentials(own, "shop", require_client_certificate=False)) as server:
         yield server.port
 
 

@@ -21,6 +21,7 @@ from orbit_lite.http2 import Http2Config
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 from tests import needs
 from tests.helpers.idle_time import idle_time
+from tests.helpers.waiting import seconds_for, until
 
 pytestmark = [
     needs.fast_paths,  # without them, no handler begins within its connection's visit
@@ -100,7 +101,7 @@ class Shop(AsyncExitStack):
         channels = [await self.connect() for _ in range(20)]
         self.load = [asyncio.create_task(call_for_ever(channel)) for channel in channels * 2]
         self.callback(self.end_load)
-        await until(lambda: self.server.queue.quota.ready_queue is not None)
+        await until(lambda: self.server.queue.quota.ready_queue is not None, every=0.01, within=300)
         await asyncio.sleep(ROUND)
 
     def end_load(self):
@@ -128,18 +129,6 @@ async def send_raw_call(shop):
     client.send_data(1, b"\0\0\0\0\5" + b"0 raw", end_stream=True)
     writer.write(client.data_to_send())
     return reader, writer
-
-
-async def until(condition):
-    async with asyncio.timeout(300):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
-async def seconds_for(awaitable):
-    began = time.monotonic()
-    await awaitable
-    return time.monotonic() - began
 
 
 async def queued(awaitable):
@@ -475,7 +464,11 @@ async def test_a_retired_connection_finishes_its_waiting_call_and_is_then_closed
     await shop.overload()
     others = set(shop.server._connections.open)
     reader, _ = await send_raw_call(shop)
-    await until(lambda: any(connection.inbox.is_queued for connection in shop.server._connections.open - others))
+    await until(
+        lambda: any(connection.inbox.is_queued for connection in shop.server._connections.open - others),
+        every=0.01,
+        within=300,
+    )
     (connection,) = shop.server._connections.open - others
     connection.retire()
     await asyncio.sleep(0.6)
@@ -493,7 +486,7 @@ async def test_a_client_that_leaves_the_ready_queue_frees_its_connection(shop):
     waiting = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(5)), return_exceptions=True))
     channel.close()
     await waiting
-    await until(lambda: shop.server.connections == 20)
+    await until(lambda: shop.server.connections == 20, every=0.01, within=300)
     assert not any(task.done() for task in shop.load)
 
 
@@ -577,10 +570,10 @@ async def test_the_shedding_of_a_batch_job_behind_such_a_proxy_ends_after_a_burs
             answered.append(await call_through_proxy(shop, timeout))
 
     shop.load = [asyncio.create_task(call_for_ever()) for _ in range(60)]
-    await until(lambda: len(answered) >= 60)
+    await until(lambda: len(answered) >= 60, every=0.01, within=300)
     await asyncio.gather(*[call_through_proxy(shop, timeout) for _ in range(100)])
     await asyncio.sleep(2 * ROUND)
     assert shop.server.queue.shed
     answered.clear()
-    await until(lambda: len(answered) >= 120)
+    await until(lambda: len(answered) >= 120, every=0.01, within=300)
     assert all(answered)

@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -45,18 +45,17 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.rpc.wire.zstd import HAS_ZSTD
 from tests import needs
+from tests.helpers.echo import PATH, Served, Service, echo_once, hang
+from tests.helpers.frames import MESSAGE
+from tests.helpers.raw_peer import RawPeer
+from tests.helpers.waiting import until
 from tests.rpc.web.hosting import both_carriers
-
-if TYPE_CHECKING:
-    from tests.helpers.echo import Served
-    from tests.helpers.raw_peer import RawPeer
 
 pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="variants"), pytest.mark.repeated(by="pythons")]
 
 Serve = Callable[..., Awaitable["Served"]]
 RawClient = Callable[..., Awaitable["RawPeer"]]
 
-PATH = "/test.Echo/Call"
 REQUEST = [
     (":method", "POST"),
     (":scheme", "http"),
@@ -65,30 +64,10 @@ REQUEST = [
     ("te", "trailers"),
     ("content-type", "application/grpc"),
 ]
-MESSAGE = b"\0\0\0\0\3\x0a\x01x"  # StringValue("x") with its prefix
 
 
 def changed(name: str, value: str) -> list[tuple[str, str]]:
     return [(key, value if key == name else text) for key, text in REQUEST]
-
-
-async def echo(stream: Any) -> None:
-    async for message in stream:
-        await stream.send_message(message)
-
-
-async def echo_one(stream: Any) -> None:
-    await stream.send_message(await stream.recv_message())
-
-
-async def hang(stream: Any) -> None:
-    await asyncio.Event().wait()
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait for something that no event tells."""
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
 
 
 async def alive(served: Served) -> None:
@@ -120,14 +99,14 @@ async def test_all_four_kinds_of_calls(serve: Serve, cardinality: Cardinality) -
 async def test_a_services_own_guard_is_asked_before_its_requests_are_decoded() -> None:
     """A refused caller must not cost the time to decode its request."""
 
-    class Service:
+    class Named:
         def __init__(self, name: str) -> None:
             self.name = name
 
         def __mapping__(self) -> dict[str, Handler]:
-            return {f"/test.{self.name}/Call": Handler(echo_one, Cardinality.UNARY_UNARY, StringValue, StringValue)}
+            return {f"/test.{self.name}/Call": Handler(echo_once, Cardinality.UNARY_UNARY, StringValue, StringValue)}
 
-    class Guarded(Service):
+    class Guarded(Named):
         def __guard__(self, call: ServerCall[Any, Any]) -> bool:
             if "key" not in call.metadata:
                 raise PermissionDenied(f"no key for {call.method.path}")
@@ -139,7 +118,7 @@ async def test_a_services_own_guard_is_asked_before_its_requests_are_decoded() -
         def SerializeToString(self) -> bytes:  # noqa: N802  # protobuf's name
             return b"\xff"
 
-    async with Server([Guarded("Guarded"), Service("Open")]) as server:
+    async with Server([Guarded("Guarded"), Named("Open")]) as server:
         await server.start("127.0.0.1", 0)
         async with Channel("127.0.0.1", server.port) as channel:
             with pytest.raises(PermissionDenied, match="no key for"):
@@ -154,7 +133,7 @@ async def test_a_handler_knows_its_call(serve: Serve) -> None:
 
     async def handler(stream: Any) -> None:
         seen.extend([current_call(), current_deadline(), stream])
-        await echo_one(stream)
+        await echo_once(stream)
 
     served = await serve(handler)
     await served.unary("x", timeout=60.0, metadata={"tenant": "t", "key-bin": b"\0\xff"})
@@ -171,7 +150,7 @@ async def test_a_handler_knows_its_call(serve: Serve) -> None:
 
 @both_carriers
 async def test_a_large_message_passes_both_ways(serve: Serve) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     text = "x" * (5 << 20)
     assert await served.unary(text) == text
 
@@ -264,7 +243,7 @@ async def test_a_refused_call_is_answered_with_trailers_only_and_a_content_type(
 async def test_a_malformed_request_resets_its_stream_and_nothing_else(
     serve: Serve, raw_client: RawClient, headers: list[tuple[str, str]]
 ) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, headers)
     assert (await peer.next(RstStreamFrame, 1)).error_code == 1
@@ -289,7 +268,7 @@ async def test_a_malformed_request_resets_its_stream_and_nothing_else(
 async def test_a_broken_unary_request_is_answered_with_its_error(
     serve: Serve, raw_client: RawClient, body: bytes, status: str, text: str
 ) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     peer.data(1, body, end=True)
@@ -334,7 +313,7 @@ async def test_small_messages_in_a_loop_let_others_run(serve: Serve) -> None:
 
 
 async def test_an_oversized_message_is_refused_before_it_is_sent(serve: Serve, raw_client: RawClient) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     peer.data(1, b"\0\xff\xff\xff\xff")  # and nothing more
@@ -343,7 +322,7 @@ async def test_an_oversized_message_is_refused_before_it_is_sent(serve: Serve, r
 
 
 async def test_a_message_split_byte_by_byte_is_one_message(serve: Serve, raw_client: RawClient) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     for byte in MESSAGE:
@@ -626,10 +605,7 @@ async def test_a_caller_that_is_gone_cancels_its_handler(serve: Serve, raw_clien
 
 
 async def test_a_stream_that_the_server_ends_early_is_stopped(serve: Serve, raw_client: RawClient) -> None:
-    async def handler(stream: Any) -> None:
-        await stream.send_message(await stream.recv_message())
-
-    served = await serve(handler, Cardinality.STREAM_STREAM)
+    served = await serve(echo_once, Cardinality.STREAM_STREAM)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     peer.data(1, MESSAGE)
@@ -687,7 +663,7 @@ async def test_a_drain_lets_calls_finish_and_refuses_new_ones(serve: Serve, raw_
 
 
 async def test_a_call_refused_by_a_drain_is_known_not_to_have_run(serve: Serve) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     await served.unary()
     served.server._gate.drain()
     with pytest.raises(Unavailable, match="draining") as caught:
@@ -697,7 +673,7 @@ async def test_a_call_refused_by_a_drain_is_known_not_to_have_run(serve: Serve) 
 
 
 async def test_a_drain_closes_its_listeners_before_it_sends_goaway(serve: Serve, monkeypatch) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     await served.unary()
     listening = []
     monkeypatch.setattr(
@@ -709,7 +685,7 @@ async def test_a_drain_closes_its_listeners_before_it_sends_goaway(serve: Serve,
 
 @pytest.mark.parametrize("agent", ["grpc-go/1.70.0", "shop grpc-java-netty/1.70.0", "grpc-python/1.70.0 grpc-c/45.0.0"])
 async def test_a_drain_refuses_so_that_grpcs_libraries_send_the_call_again(serve: Serve, raw_client, agent) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     served.server._gate.drain()
     head = [(":method", "POST"), (":scheme", "http"), (":path", "/test.Echo/Call")]
@@ -743,7 +719,7 @@ async def test_a_client_that_connects_while_the_server_closes_is_told() -> None:
 
 
 async def test_a_drain_without_calls_is_done_at_once(serve: Serve) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     result = await served.server.drain(60.0)
     assert (result.finished, result.cancelled) == (0, 0)
 
@@ -791,7 +767,7 @@ async def test_a_peer_that_reads_nothing_cannot_hold_the_server_open(serve: Serv
 
 
 async def test_serving_for_ever_ends_with_close(serve: Serve) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     serving = asyncio.create_task(served.server.serve_forever())
     await alive(served)
     assert not serving.done()
@@ -800,7 +776,7 @@ async def test_serving_for_ever_ends_with_close(serve: Serve) -> None:
 
 
 async def test_cancelling_serve_forever_closes_the_server(serve: Serve) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     serving = asyncio.create_task(served.server.serve_forever())
     await alive(served)
     serving.cancel()
@@ -815,7 +791,7 @@ async def test_cancelling_serve_forever_closes_the_server(serve: Serve) -> None:
 @needs.unix_sockets
 async def test_a_server_listens_on_several_addresses(serve: Serve, tmp_path: Path) -> None:
     path = str(tmp_path / "orbit.sock")
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     bound = socket.create_server(("127.0.0.1", 0))
     await served.server.start(sock=bound)
     await served.server.start(path=path)
@@ -833,7 +809,7 @@ async def test_a_server_listens_on_several_addresses(serve: Serve, tmp_path: Pat
 
 
 async def test_an_unavailable_address_is_named(serve: Serve, tmp_path: Path) -> None:
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     with pytest.raises(IoError, match=f"cannot listen on 127.0.0.1:{served.server.port}: "):
         await served.server.start("127.0.0.1", served.server.port)
     with pytest.raises(IoError, match=r"cannot listen on .*nowhere"):
@@ -841,10 +817,6 @@ async def test_an_unavailable_address_is_named(serve: Serve, tmp_path: Path) -> 
 
 
 def test_a_method_is_served_by_one_handler() -> None:
-    class Service:
-        def __mapping__(self) -> dict[str, Any]:
-            return {PATH: Handler(echo_one, Cardinality.UNARY_UNARY, StringValue, StringValue)}
-
     with pytest.raises(ConfigurationError, match="two handlers"):
         Server([Service(), Service()])
     assert Server([Service()]).methods == (PATH,)
@@ -881,7 +853,7 @@ async def test_a_task_that_a_handler_leaves_behind_goes_on_without_its_deadline(
     async def handler(stream: Any) -> None:
         tasks.append(asyncio.create_task(later()))
         await asyncio.sleep(0)
-        await echo_one(stream)
+        await echo_once(stream)
 
     left, tasks = asyncio.Event(), list[asyncio.Task[Any]]()
     served = await serve(handler)
@@ -910,7 +882,7 @@ async def test_a_request_that_is_reset_before_its_refusal_leaves_the_connection_
     serve: Serve, raw_client: RawClient
 ) -> None:
     """Both frames come in the same read; other calls are on the connection."""
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, changed(":path", "/test.Echo/Nothing"))
     peer.reset(1, 8)
@@ -921,7 +893,7 @@ async def test_a_request_that_is_reset_before_its_refusal_leaves_the_connection_
 
 async def test_trailers_of_a_request_that_was_refused_are_no_request(serve: Serve, raw_client: RawClient) -> None:
     """They arrive in the same read, when the stream has no owner any more."""
-    served = await serve(echo_one)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     for stream_id in range(1, 9, 2):  # repeated, so that the blocks are remembered too
         peer.headers(stream_id, changed(":path", "/test.Echo/Nothing"))

@@ -12,6 +12,7 @@ from orbit_lite.codec import decode
 from orbit_lite.codec.well_known import Struct
 from orbit_lite.rpc import AsgiServer, Channel, ResourceExhausted, Server, ServerConfig
 from orbit_proto.orbit.lite import RecordsCommit
+from tests.helpers.loopback import listening
 from tests.helpers.sub_messages import LIMIT, low_limit  # noqa: F401  # a fixture
 from tests.rpc.server.counter import Counter
 from tests.rpc.web.posting import post
@@ -31,8 +32,7 @@ async def count(port, data, kind=Cardinality.UNARY_UNARY):
 @pytest.mark.parametrize("kind", Cardinality)
 @pytest.mark.parametrize(("max_message_size", "limit"), [(4 * LIMIT, LIMIT), (16 * LIMIT, 2 * LIMIT)])
 async def test_a_request_may_have_one_sub_message_for_each_8_bytes_of_the_setting(kind, max_message_size, limit):
-    async with Server([Counter()], config=ServerConfig(max_message_size=max_message_size)) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Counter()], config=ServerConfig(max_message_size=max_message_size))) as server:
         with pytest.raises(ResourceExhausted, match=f"limit of {limit} sub-messages.*max_message_size"):
             await count(server.port, EMPTY * (limit + 1), kind)
         assert await count(server.port, EMPTY * limit, kind) == limit

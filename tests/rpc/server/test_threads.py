@@ -40,6 +40,8 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.link.budget import CALL_BYTES
 from orbit_lite.rpc.server.threads import pool
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
+from tests.helpers.loopback import listening
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.pypy, pytest.mark.repeated(by="variants")]
 
@@ -55,22 +57,17 @@ def service(function, kind=UNARY):
 
 @asynccontextmanager
 async def serving(*services, interceptors=(), **config):
-    async with Server(services, interceptors=interceptors, config=ServerConfig(**config)) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            yield server, channel
+    async with (
+        listening(Server(services, interceptors=interceptors, config=ServerConfig(**config))) as server,
+        Channel("127.0.0.1", server.port) as channel,
+    ):
+        yield server, channel
 
 
 async def ask(channel, request=b"", kind=UNARY, **options):
     async with channel.request(PATH, kind, bytes, bytes, **options) as call:
         await call.send_message(request, end=True)
         return [reply async for reply in call]
-
-
-async def until(condition):
-    async with asyncio.timeout(PATIENCE):
-        while not condition():  # noqa: ASYNC110  # other threads change it
-            await asyncio.sleep(0.001)
 
 
 async def test_forty_handlers_run_at_once_and_their_threads_end_with_the_server():
@@ -602,14 +599,13 @@ async def upload_pages(handler, pages, *, compression=None):
     """Send pages to a handler in a thread, and return the server's statistics of that method."""
     kind = Cardinality.STREAM_UNARY
     pages_service = SimpleNamespace(__mapping__=lambda: {PATH: Handler(in_thread(handler), kind, Page, bytes)})
-    async with Server([pages_service]) as server:
-        await server.start("127.0.0.1", 0)
-        async with (
-            Channel("127.0.0.1", server.port, compression=compression) as channel,
-            channel.request(PATH, kind, bytes, bytes) as call,
-        ):
-            await call.send_all(pages)
-            await call.recv_message()
+    async with (
+        listening(Server([pages_service])) as server,
+        Channel("127.0.0.1", server.port, compression=compression) as channel,
+        channel.request(PATH, kind, bytes, bytes) as call,
+    ):
+        await call.send_all(pages)
+        await call.recv_message()
     return server.stats.method(PATH)
 
 

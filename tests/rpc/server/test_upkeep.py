@@ -5,21 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, TransportConfig
 from orbit_lite.rpc.server.upkeep import Upkeep, affordable_connections
-
-if TYPE_CHECKING:
-    from tests.helpers.echo import Served
+from tests.helpers.echo import PATH, Served, echo_once
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.same_everywhere
 
 Serve = Callable[..., Awaitable["Served"]]
-PATH = "/test.Echo/Call"
 
 
 @dataclass
@@ -161,13 +159,7 @@ def test_calls_of_hosts_with_a_fair_share_are_not_cut_off() -> None:
 
 
 async def fewer_than(count: int, served: Served) -> None:
-    async with asyncio.timeout(10):
-        while served.server.connections >= count:  # noqa: ASYNC110  # a server tells nobody
-            await asyncio.sleep(0.01)
-
-
-async def echo(stream: Any) -> None:
-    await stream.send_message(await stream.recv_message())
+    await until(lambda: served.server.connections < count, within=10)  # a server tells nobody
 
 
 @pytest.mark.parametrize("size", [1, 300_000])
@@ -178,7 +170,7 @@ async def test_no_call_is_lost_when_connections_come_of_age(serve: Serve, size: 
 
     async def note(stream: Any) -> None:
         ports.add(stream.peer.port)
-        await echo(stream)
+        await echo_once(stream)
 
     config = ServerConfig(max_connection_age=0.1, max_concurrent_streams=4, cancel_grace=1.0)
     served = await serve(note, server_config=config)
@@ -194,7 +186,7 @@ async def test_no_call_is_lost_when_connections_come_of_age(serve: Serve, size: 
 
 
 async def test_a_server_closes_what_nobody_uses(serve: Serve) -> None:
-    served = await serve(echo, server_config=ServerConfig(max_connection_idle=0.1, cancel_grace=1.0))
+    served = await serve(echo_once, server_config=ServerConfig(max_connection_idle=0.1, cancel_grace=1.0))
     await served.unary("x")
     await fewer_than(1, served)
     assert await served.unary("y") == "y", "the next call dials again"
@@ -203,7 +195,7 @@ async def test_a_server_closes_what_nobody_uses(serve: Serve) -> None:
 async def test_over_the_limit_idle_connections_go_and_the_log_says_so_once(
     serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
-    served = await serve(echo, server_config=ServerConfig(max_connections=2, cancel_grace=1.0))
+    served = await serve(echo_once, server_config=ServerConfig(max_connections=2, cancel_grace=1.0))
     channels = [Channel("127.0.0.1", served.server.port) for _ in range(20)]
     await asyncio.gather(*[channel.connect() for channel in channels])
     await fewer_than(3, served)

@@ -56,9 +56,3 @@ def frame(content, flags=0):
 
 async def ask(channel, text="hi", **options):
     return (await channel.unary_unary(CALL, StringValue(text), StringValue, **options)).value
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110  # sockets give no event
-            await asyncio.sleep(0.002)

@@ -31,8 +31,9 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.client.web import connection, http1
 from orbit_lite.rpc.tls import client_context
 from tests import needs
+from tests.helpers.waiting import until
 from tests.rpc.web.hosting import hosted
-from tests.rpc.web.service import CALL, LIST, SUM, Shop, ask, frame, until
+from tests.rpc.web.service import CALL, LIST, SUM, Shop, ask, frame
 
 PEM = str(Path(__file__).parents[1] / "localhost.pem")
 

@@ -6,7 +6,6 @@ import gzip
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -18,10 +17,8 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import Channel, Internal, ResourceExhausted, ServerConfig, TransportConfig
 from orbit_lite.rpc.wire.compression import accepts, compress, decompress
 from relay import Relay
-
-if TYPE_CHECKING:
-    from tests.helpers.echo import Served
-    from tests.helpers.raw_peer import RawPeer
+from tests.helpers.echo import Served, echo_once
+from tests.helpers.raw_peer import RawPeer
 
 Serve = Callable[..., Awaitable["Served"]]
 RawClient = Callable[..., Awaitable["RawPeer"]]
@@ -115,14 +112,9 @@ def test_other_encodings_cannot_be_chosen() -> None:
         ServerConfig(compression="br")
 
 
-async def echo(stream: Any) -> None:
-    message = await stream.recv_message()
-    await stream.send_message(message)
-
-
 @pytest.mark.parametrize("compression", [None, "gzip"])
 async def test_requests_and_replies_are_compressed_where_both_want_it(serve: Serve, compression: str | None) -> None:
-    served = await serve(echo, server_config=ServerConfig(compression="gzip"))
+    served = await serve(echo_once, server_config=ServerConfig(compression="gzip"))
     async with (
         Relay(served.server.port) as relay,
         Channel("127.0.0.1", relay.port, compression=compression) as channel,
@@ -135,7 +127,7 @@ async def test_requests_and_replies_are_compressed_where_both_want_it(serve: Ser
 
 
 async def test_a_reply_is_compressed_only_for_those_who_take_it(serve: Serve, raw_client: RawClient) -> None:
-    served = await serve(echo, server_config=ServerConfig(compression="gzip"))
+    served = await serve(echo_once, server_config=ServerConfig(compression="gzip"))
     message = gzip.compress(bytes(StringValue(TEXT)))
     peer = await raw_client(served.server)
     for stream_id, extra in ((1, []), (3, [("grpc-accept-encoding", "gzip")])):
@@ -163,7 +155,7 @@ async def test_bad_content_is_answered_and_the_connection_lives(
     serve: Serve, raw_client: RawClient, content: bytes | None, status: str
 ) -> None:
     content = content or gzip.compress(bytes(200 * MIB), 9)  # as a parameter, it would cost each collection a second
-    served = await serve(echo)
+    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     data = struct.pack(">BI", 1, len(content)) + content
@@ -177,7 +169,7 @@ async def test_bad_content_is_answered_and_the_connection_lives(
 
 
 async def test_the_size_limit_is_that_of_the_content(serve: Serve) -> None:
-    served = await serve(echo, server_config=ServerConfig(max_message_size=10_000))
+    served = await serve(echo_once, server_config=ServerConfig(max_message_size=10_000))
     config = TransportConfig(request_timeout=5.0)
     async with (
         Channel("127.0.0.1", served.server.port, config=config, compression="gzip") as channel,

@@ -6,7 +6,7 @@ import asyncio
 import socket
 import ssl
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -48,6 +48,7 @@ from orbit_lite.services.health import ServingStatus
 from orbit_lite.testing.clock import virtual_time
 from tests import needs
 from tests.helpers.tracing import on_each_call
+from tests.helpers.waiting import until
 
 PATH = "/test.Who/UNARY_UNARY"
 POLL = "/test.Who/Poll"
@@ -121,11 +122,6 @@ async def by_request(channel: BalancedChannel, kind: Cardinality = Cardinality.U
     async with channel.request(f"/test.Who/{kind.name}", kind, bytes, bytes) as call:
         await call.send_message(b"?", end=True)
         return "".join([reply.decode() async for reply in call])
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110  # nothing tells of these changes
-        await asyncio.sleep(0.001)
 
 
 # ---------------------------------------------------------------- endpoints that come and go
@@ -388,8 +384,7 @@ def two_addresses(monkeypatch):
 async def endpoints_of(target, pool_options=None, **options):
     async with ConnectionPool(**pool_options or {}) as pool, BalancedChannel(target, pool=pool, **options) as channel:
         channel._group.pick_now(0.0)
-        while not channel._group.members:  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until(lambda: channel._group.members, every=0.001)
         return [(endpoint.host, endpoint.tls) for endpoint in channel._group.members]
 
 
