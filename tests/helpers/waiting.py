@@ -6,6 +6,11 @@ import time
 from contextlib import suppress
 
 
+def now():
+    """Return the time of the running event loop."""
+    return asyncio.get_running_loop().time()
+
+
 async def until(condition, *, every=0.005, within=60, ignoring=()):
     """Call `condition` until its result is true, and return that result. An awaitable result is awaited first.
 

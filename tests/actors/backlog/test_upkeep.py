@@ -15,14 +15,11 @@ from orbit_lite.actors.workflows.control.operations import Operations
 from orbit_lite.model.records import RUNNING_RUN_DUES
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 from tests.helpers.counter import Count
+from tests.helpers.waiting import now
 
 #: By order, when its step has last begun.
 begun = {}
 counts = Counter()
-
-
-def now():
-    return asyncio.get_running_loop().time()
 
 
 async def work(number: int) -> None:

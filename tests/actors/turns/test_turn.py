@@ -24,6 +24,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json
 from orbit_lite.model.records import Life
 from tests.helpers.bank import Funds
+from tests.helpers.waiting import now
 
 if TYPE_CHECKING:
     from tests.helpers.memory_records import MemoryRecords
@@ -94,10 +95,6 @@ class Hooked:
 @pytest.fixture
 def alice(host: Host, records: MemoryRecords) -> ActorRef:
     return host(Account, records=records).ref("Account", "alice")
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 def start(ref: ActorRef, method: str, *args: Json, timeout: float | None = None) -> asyncio.Task[Json]:

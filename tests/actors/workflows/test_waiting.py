@@ -12,12 +12,9 @@ from orbit_lite.actors.workflows.activation import inbox
 from orbit_lite.actors.workflows.execution import executions
 from orbit_lite.testing import virtual_time
 from tests.helpers.programs import run_python
+from tests.helpers.waiting import now
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
-
-
-def now():
-    return asyncio.get_running_loop().time()
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from orbit_lite.directory.etcd.keys import COUNTER_BITS, OWNERS, member_key
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.simulation.kernel.network import between
+from tests.helpers.waiting import now
 from tests.simulators.directory.network import ETCD, Network
 from tests.simulators.directory.node import Node
 
@@ -28,10 +29,6 @@ ACTORS = [AddressableReference.of("Account", number) for number in range(24)]
 @pytest.fixture(autouse=True)
 def repeatable_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite.directory.etcd.session.random", Random(0))
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 class EtcdNodes:

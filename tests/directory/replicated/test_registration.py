@@ -15,14 +15,11 @@ from orbit_lite.directory.replicated.registration import Registration
 from orbit_lite.errors import ClusterError
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
 from orbit_lite.testing.clock import virtual_time
+from tests.helpers.waiting import now
 
 A, B, C = VOTERS = tuple(NodeId(name) for name in "abc")
 INFO = NodeInfo(A, "http://a:1", 1)
 FAILOVER, LEASE, GRACE = 2.0, 15.0, 0.2
-
-
-def now():
-    return asyncio.get_running_loop().time()
 
 
 class Node:

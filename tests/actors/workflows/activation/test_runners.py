@@ -11,7 +11,7 @@ from orbit_lite.actors.threads import pool
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, virtual_time
 from tests.helpers.counter import Count
-from tests.helpers.waiting import until
+from tests.helpers.waiting import now, until
 
 #: Twice the default `lease_duration`.
 #: The seconds that the manual names for a silent runner.
@@ -111,10 +111,6 @@ class Runners(MemoryCluster):
 @pytest.fixture
 def cluster():
     return Runners()
-
-
-def now():
-    return asyncio.get_running_loop().time()
 
 
 @pytest.mark.parametrize("fault", ["pause", "partition"])
