@@ -35,15 +35,13 @@ if v is w or (type(v) is type(w) and v == w): pass
 elif not m._orbit_means_the_same(o, n{i}): return False"""
 
 _NULLABLE = """\
-if v is None and w is None: pass
-elif type(v) is type(w) is c{i}:
+if type(v) is c{i} and type(w) is c{i}:
   if not v == w: return False
 elif not m._orbit_are_equal(n{i}, v, w): return False"""
 
 # NaN is unequal to itself, and -0.0 is equal to 0.0.
 _NULLABLE_FLOAT = """\
-if v is None and w is None: pass
-elif type(v) is type(w) is float and v == w and (v or v is w): pass
+if type(v) is float and type(w) is float and v == w and (v or v is w): pass
 elif not m._orbit_are_equal(n{i}, v, w): return False"""
 
 
@@ -109,7 +107,8 @@ def _comparison(field: FieldPlan, plan: MessagePlan) -> str:
     if not plan.nullable:
         return _DEFAULT_STYLE
     is_single = field.label not in (Label.REPEATED, Label.MAP)
-    return _NULLABLE_FLOAT if is_single and exact_class(field) is None else _NULLABLE
+    code = _NULLABLE_FLOAT if is_single and exact_class(field) is None else _NULLABLE
+    return code if field.label is Label.IMPLICIT else f"if v is None and w is None: pass\nel{code}"
 
 
 def _reads_as_stored(field: FieldPlan, plan: MessagePlan) -> bool:
