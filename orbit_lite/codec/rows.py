@@ -5,12 +5,15 @@ The items are called *rows*. Their class must be *flat*: it has only single scal
 The reader takes rows below 128 bytes. It leaves larger rows, and all errors, to the ordinary decoder. The writer adds
 up each row's size, and fills in its length afterwards. In the source code here, `m.attr0` stands for the attribute
 whose name is the value of `n0`.
+
+Long lists of short strings have a shortcut, too: `join_short_texts`.
 """
 
 from __future__ import annotations
 
 import struct
 import sys
+from collections.abc import Sequence
 from itertools import repeat, starmap
 from textwrap import indent
 
@@ -23,6 +26,9 @@ from orbit_lite.codec.wire import INNER, LEN, ONE_BYTE, SECOND, THIRD, Fault, he
 ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
 #: The shortest list that takes this path. For shorter lists, compiling the loop costs more than it saves.
 LEAST_ROWS = 4
+#: The shortest list of strings for `join_short_texts`, and the length below which they must be on average.
+LEAST_TEXTS = 16
+_SHORT_TEXT = 64
 _PLAIN_VARINTS = ("int32", "int64", "uint32", "uint64", "enum")
 
 # `b` is a copy of the row plus one byte, so that no field needs a test for the end. `q` is the position in `b`. It is
@@ -77,6 +83,27 @@ def may_have_rows(field: FieldPlan) -> bool:
     """
     is_list = field.label is Label.REPEATED and field.kind == "message" and not field.delimited
     return ENABLED and is_list and field.number < 16
+
+
+def join_short_texts(texts: list[str], heads: Sequence[str]) -> bytes | None:
+    """Encode a repeated field of short ASCII strings in one step, or return None if it has another value.
+
+    Args:
+        heads: the field's tag followed by each length below 128, as text.
+    """
+    parts = []
+    try:
+        if len(texts[0]) >= _SHORT_TEXT:  # joining long ones only for the test would take long
+            return None
+        joined = "".join(texts)
+        if not joined.isascii() or len(joined) >= _SHORT_TEXT * len(texts):
+            return None
+        for text in texts:
+            parts.append(heads[len(text)])
+            parts.append(text)
+    except (TypeError, IndexError):
+        return None
+    return "".join(parts).encode()
 
 
 def _tag(field: FieldPlan) -> int:
