@@ -1,4 +1,4 @@
-"""`==` gives the same result in a class's first comparisons and in its later ones, and a deep copy is whole."""
+"""`==` and `deepcopy` give the same results in the first uses of a class and in its later ones."""
 
 import copy
 import dataclasses
@@ -11,7 +11,7 @@ import betterproto
 import pytest
 
 from orbit_lite._base.fast import FAST
-from orbit_lite.codec import decode, encode, equality
+from orbit_lite.codec import decode, encode, equality, rows
 from orbit_lite.codec.compile import _compiled
 from orbit_lite.codec.plan import plan_of
 from orbit_lite.codec.well_known import NanoDatetime
@@ -35,6 +35,10 @@ message Full {
   string password = 23 [debug_redact = true];
 }
 message Files { map<string, bytes> files = 1; repeated Files folders = 2; }
+message Row {
+  int64 count = 1; double mean = 2; Color color = 3; optional int32 limit = 4; Leaf leaf = 5; repeated Leaf leaves = 6;
+  map<string, int32> totals = 7; google.protobuf.Timestamp at = 8; oneof how { string card = 9; Leaf voucher = 10; }
+}
 message Link { Link next = 1; int32 size = 2; map<string, string> labels = 3; }
 """
 OLD_SCHEMA = """syntax = "proto2";
@@ -223,3 +227,32 @@ def test_a_deep_copy_keeps_the_buffers_of_its_sub_messages_apart(busy):
     cls = busy.classes["Files"]
     message = cls(folders=[cls(files={"a": memoryview(bytes([number]))}) for number in range(5)])
     assert encode(copy.deepcopy(message)) == encode(message)
+
+
+def shape(value, originals):
+    """Return all that a copy holds, and which of its objects the original has, too."""
+    is_shared = id(value) in originals
+    originals.add(id(value))
+    if isinstance(value, betterproto.Message):
+        return type(value), is_shared, {name: shape(item, originals) for name, item in sorted(vars(value).items())}
+    if isinstance(value, list):
+        return is_shared, [shape(item, originals) for item in value]
+    return type(value), is_shared, repr(value)
+
+
+@pytest.mark.skipif(not rows.ENABLED, reason="only CPython with fast paths has copiers")
+@pytest.mark.parametrize("class_name", ["Row", "Leaf"])
+def test_later_deep_copies_agree_with_the_first_ones(busy, class_name):
+    cls = busy.classes[class_name]
+    copy.deepcopy([cls(), busy.classes["Row"](leaves=[cls() for _ in range(1000)])])
+    assert cls._orbit_copier(cls(), {}) == cls()
+    messages = [message for name in cls._orbit_fields for message in messages_with(busy, cls, name)]
+    messages += [decode(cls, b"\xf8\x7f\x01"), cls([1]), cls(), type("Subclass", (cls,), {})(7)]
+    messages[-2].note = ["no field"]
+    for message in messages:
+        originals = set()
+        shape(message, originals)
+        first = copy.deepcopy(message)  # the outermost message always takes the loop
+        later, again = copy.deepcopy(busy.classes["Row"](leaves=[message, message])).leaves
+        assert later is again
+        assert shape(later, set(originals)) == shape(first, set(originals))
