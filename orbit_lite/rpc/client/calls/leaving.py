@@ -42,7 +42,7 @@ class Facts(NamedTuple):
 
     Attributes:
         has_ended_last: whether the leaving task's last act on a two-way call was to end the requests.
-        is_running: whether the call has neither its status nor its error.
+        is_running: whether the call has neither its status nor its error. A deadline counts once it is noticed.
         awaits_retry: whether an attempt has failed, and another task waits for the next.
         has_sent: whether a message was sent, and not only the request's headers.
         is_read: whether a task has asked for a stream's replies, or has got the single reply.
