@@ -1,6 +1,7 @@
 """A generated class puts off its work. No use can tell, whichever comes first and however that ends."""
 
 import dataclasses
+import gc
 import inspect
 import itertools
 import subprocess
@@ -102,6 +103,17 @@ def test_later_calls_run_one_function_for_each_message(base):
     for _ in range(compiling._FIRST_CALLS + 1):
         read(write(order))
     assert functions_of_a_call() == ["encode_one", "encode", "encode", "decode_one", "decode", "decode"]
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="only CPython makes an instance's dict on demand")
+def test_a_first_call_does_not_slow_down_the_attributes_of_its_message():
+    @generated.message("first_use.Note")
+    class Note(generated.NullableMessage):
+        text: str = generated.field(1, "string", empty="")
+
+    note = Note("a")
+    assert encode(note) == b"\x0a\x01a"
+    assert dict not in map(type, gc.get_referents(note))
 
 
 def test_a_class_that_was_only_decoded_shows_its_real_constructor(base):
