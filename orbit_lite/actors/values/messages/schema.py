@@ -95,7 +95,8 @@ def sub_messages(message: Any, field: FieldPlan) -> Iterator[tuple[int | str | N
 
 def visit(message: Any, value: Any, replace: Callable[[Any, Any], Any]) -> Any:
     """Replace the JSON of each sub-message in place by `replace(sub_message, json)`. Return the same for `message`."""
-    fields = _message_fields_by_name(type(message))
+    cls: Any = type(message)
+    fields = _message_fields_by_name(cls)
     for name in fields.keys() & value.keys() if fields and isinstance(value, dict) else ():
         for key, part in sub_messages(message, fields[name]):
             holder, place = (value, name) if key is None else (value[name], key)
