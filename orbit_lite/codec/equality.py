@@ -53,6 +53,7 @@ def countdown() -> Iterator[int]:
 def compile_equality(message: Any) -> None:
     """Give the class of this message its own `__eq__`, if that is faster for such messages."""
     cls = type(message)
+    cls._orbit_is_counting = False
     if "_full_name" not in vars(cls) or "__eq__" in vars(cls):
         return
     if cls.__subclasses__():  # their messages would take one more call at each level of nesting
