@@ -104,6 +104,7 @@ class BlockingCall(Generic[Q, R]):
                 self._perform(error)
         finally:
             self._takes_steps = False
+            self._replies.clear()
             self._outcomes.close()  # this cancels the call, unless it has ended
 
     def _perform(self, step: _Step) -> Any:

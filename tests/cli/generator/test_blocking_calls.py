@@ -281,6 +281,19 @@ async def test_unread_replies_are_gone_after_the_end(download, step):
         call.recv_message()
 
 
+async def test_a_second_block_gets_no_reply_of_the_first(download, memos):
+    sent = [memos.Memo(str(number)) for number in range(5)]
+
+    def program(call):
+        call.recv_message()
+        call.__exit__(None, None, None)
+        call.__enter__()
+        call.send_message(memos.Memo())
+        return list(call)
+
+    assert await download(list(map(bytes, sent)), program) == sent
+
+
 async def test_an_interceptor_sees_only_the_replies_that_are_read(download):
     seen = []
 
