@@ -6,6 +6,7 @@ import json
 import pickle
 import socket
 import ssl
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -324,6 +325,18 @@ async def test_the_deadline_covers_each_listener(name):
             timeout *= 2
         assert channel.open_streams == 0
     assert caught.value.executed is (Executed.NO if name == "SendRequest" else Executed.MAYBE)
+
+
+async def test_leaving_raises_nothing_after_a_listener_has_met_the_deadline():
+    async def hang(event):
+        asyncio.get_running_loop().call_soon(time.sleep, 0.1)  # so the call's timer fires together with the listener's
+        await asyncio.Event().wait()
+
+    async with connected(Service(echo_once, Cardinality.STREAM_UNARY)) as (channel, _):
+        events.listen(channel, events.SendMessage, hang)
+        async with channel.request(PATH, Cardinality.STREAM_UNARY, StringValue, StringValue, timeout=0.05) as call:
+            with pytest.raises(rpc.DeadlineExceeded):
+                await call.send_message(StringValue("x"))
 
 
 async def read_after(pause, name, listener):
