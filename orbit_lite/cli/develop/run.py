@@ -6,7 +6,7 @@ import os
 import re
 import sys
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -192,6 +192,12 @@ def _way_to_serve(settings: Settings, workers: int | None, *, reload: bool, as_j
     from orbit_lite.cli.runner.processes import serve_here
 
     on_ready = partial(_tell_ready, settings, as_json=as_json)
+    if settings.http_port is not None:
+        import orbit_lite.cli.runner.http_application
+        import orbit_lite.rpc.server.http1.port  # noqa: F401
+
+        with suppress(ImportError):  # the port says what is missing when it starts
+            import uvicorn  # noqa: F401
     if workers is not None:
         from orbit_lite.cli.runner.workers import serve_in_workers
 

@@ -364,6 +364,14 @@ def test_an_http_call_that_outlasts_the_drain_gets_a_status_and_ends_before_the_
 
 
 @pytest.mark.slow
+def test_a_module_of_the_user_hides_none_that_the_http_port_needs(run, tmp_path):
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app/email.py").touch()
+    command = run("till:Till", "-H", 0, "--app-dir", "app").ready()
+    assert json.loads(command.http("/till.Till/Do", "x")[0]) == {"text": "done"}
+
+
+@pytest.mark.slow
 def test_starting_workers_take_one_each_of_the_63_handles_that_windows_can_wait_for(run):
     program = (
         "import multiprocessing.connection as c; wait = c.wait; "
