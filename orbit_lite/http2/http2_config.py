@@ -11,6 +11,7 @@ from orbit_lite.config import AUTO, Auto, Config, _OptionalSeconds, _Seconds, fl
 
 KIB = 1 << 10
 MIB = 1 << 20
+_AUTO_CONNECTION_WINDOW = 4 * MIB  # all connections share this number
 DEFAULT_WINDOW = 65_535  # RFC 9113 §6.9.2
 LARGEST_WINDOW = (1 << 31) - 1
 
@@ -111,7 +112,7 @@ class Http2Config(Config):
 
     @property
     def _connection_window(self) -> int:
-        return 4 * MIB if self.connection_window == AUTO else self.connection_window
+        return _AUTO_CONNECTION_WINDOW if self.connection_window == AUTO else self.connection_window
 
     @property
     def _reset_burst(self) -> int:
