@@ -173,7 +173,7 @@ def without_gil(session: nox.Session) -> None:
     python = make_environment(session, "python3.14t", "libraries-3.14t")
     install_for(session, python, ".[testing]", "pytest", "pytest-asyncio", "pytest-timeout", "protobuf")
     session.env["PYTHON_GIL"] = "0"
-    run_tests(session, "tests/grpcio", command=f"{shlex.quote(python)} -P -m pytest")
+    run_tests(session, "tests/grpcio", "--repeated-by=libraries", command=f"{shlex.quote(python)} -P -m pytest")
 
 
 def on_wine(session: nox.Session) -> None:

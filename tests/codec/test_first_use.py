@@ -47,6 +47,7 @@ def test_any_use_may_be_the_first(base, first):
 
 
 @pytest.mark.slow
+@pytest.mark.repeated(by="libraries")
 def test_threads_may_meet_at_the_first_use():
     subprocess.run([sys.executable, first_use.__file__, "20"], check=True)
 
