@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 from orbit_lite._base.system.shell import shell_word
 from orbit_lite.actors.admin.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite.actors.indexes.fields import shortened
+from orbit_lite.actors.layouts import LAYOUTS, without_latest
 from orbit_lite.actors.model.limits import LARGEST_STATE, transaction_problem
 from orbit_lite.actors.runs.failure_flags import distrust_flags, lacks_failure_flag
 from orbit_lite.actors.runs.layout import RUNS
@@ -76,6 +77,12 @@ _Revise: TypeAlias = Callable[[], Awaitable[Sequence[Edit]]]
 
 
 @dataclass(slots=True)
+def deletion_of(part: Change) -> Edit:
+    """Return the edit that deletes an actor. Of a type's layouts, it keeps what a rollback needs."""
+    is_layouts = part.actor.addressable_type == LAYOUTS
+    return Edit(part.actor, without_latest(part.state) if is_layouts else None, is_whole=True)
+
+
 class Session:
     """One command of an operator, which may consist of several commits.
 

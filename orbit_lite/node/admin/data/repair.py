@@ -7,19 +7,17 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 
-from orbit_lite.actors.admin.editor import Edit, Editor
+from orbit_lite.actors.admin.editor import Edit, Editor, deletion_of
 from orbit_lite.actors.admin.records import OWN_TYPES
 from orbit_lite.actors.admin.saved import count_into, saved_actors, scan
 from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.definition import check_names
-from orbit_lite.actors.layouts import LAYOUTS, without_latest
 from orbit_lite.actors.state import StateType, show_state
 from orbit_lite.actors.store.prepared import committed_state
 from orbit_lite.actors.wire.records import change_to_proto
 from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
 from orbit_lite.model.actor_text import actor_from_text, actor_to_text
-from orbit_lite.model.records import Change
 from orbit_lite.node.admin.data.service import operator_of_call
 from orbit_lite.node.admin.node import Node
 from orbit_lite.services.callers import refuse_remote
@@ -106,7 +104,7 @@ class RepairService(lite.RepairBase):
             aclosing(self._scan(types, [*map(actor_to_text, actors)])) as batches,
         ):
             async for parts in batches:
-                found = [*{part.actor: _deletion(part) for part in parts if part.actor != last}.values()]
+                found = [*{part.actor: deletion_of(part) for part in parts if part.actor != last}.values()]
                 last = parts[-1].actor
                 for start in range(0, 0 if asked.dry_run else len(found), _BATCH):
                     await session.commit(found[start : start + _BATCH])
@@ -136,12 +134,6 @@ class RepairService(lite.RepairBase):
             ):
                 async for done in steps:
                     yield done
-
-
-def _deletion(part: Change) -> Edit:
-    """Return the edit that deletes an actor. Of a type's layouts, it keeps what a rollback needs."""
-    is_layouts = part.actor.addressable_type == LAYOUTS
-    return Edit(part.actor, without_latest(part.state) if is_layouts else None, is_whole=True)
 
 
 def _shown(record: bytes | None, states: StateType) -> str:
