@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.model import AppendEntriesRequest, NodeId, VoteRequest
+from orbit_lite.model import AppendEntriesRequest, VoteRequest
 from orbit_lite.raft import (
     ChangeRefused,
     Configuration,
@@ -23,19 +21,11 @@ from orbit_lite.raft import (
 )
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.raft.core.messages import ReadState
-
-if TYPE_CHECKING:
-    from tests.raft.cores import Cluster, Packet, Solo
-
-    MakeSolo = Callable[..., Solo]
-    MakeCluster = Callable[..., Cluster]
-    Append = Callable[..., AppendEntriesRequest]
-    Vote = Callable[..., VoteRequest]
-
-N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
+from tests.raft.cores import Cluster, Packet
+from tests.raft.makers import N1, N2, N3, N4, N5, append, cluster, solo, vote
 
 
-def figure_8(cluster: MakeCluster) -> Cluster:
+def figure_8() -> Cluster:
     """Figure 8 up to (c): "a", of term 2, is on a majority, and S5 has an entry of term 3 in its place."""
     five = cluster(5, config=RaftConfig(heartbeat_interval=0.1, max_append_entries=1))
     five.elect(N1)
@@ -61,9 +51,9 @@ def carries_entries(packet: Packet) -> bool:
     return isinstance(packet.sent.request, AppendEntriesRequest) and bool(packet.sent.request.entries)
 
 
-def test_figure_8_d(cluster: MakeCluster) -> None:
+def test_figure_8_d() -> None:
     """LogCabin, MongoDB: an entry of an earlier term, on a majority, was taken for committed and then overwritten."""
-    five = figure_8(cluster)
+    five = figure_8()
     assert five.cores[N1].commit < 3
     five.crash(N1)
     five.start(N5)
@@ -74,8 +64,8 @@ def test_figure_8_d(cluster: MakeCluster) -> None:
     assert {five.term_at(node, 3) for node in five.disks} == {3}
 
 
-def test_figure_8_e(cluster: MakeCluster) -> None:
-    five = figure_8(cluster)
+def test_figure_8_e() -> None:
+    five = figure_8()
     five.advance(2.0)  # (e) the entry of term 4 is committed, and "a" with it
     five.crash(N1)
     five.start(N5)
@@ -87,7 +77,7 @@ def test_figure_8_e(cluster: MakeCluster) -> None:
     assert {tuple(five.data_of(node)) for node in five.disks} == {("a",)}
 
 
-def test_a_vote_survives_a_crash(cluster: MakeCluster, vote: Vote, solo: MakeSolo) -> None:
+def test_a_vote_survives_a_crash() -> None:
     """PySyncObj: term and vote are not stored, so a node votes twice in a term."""
     node = solo()
     node.ask(vote(2, (1, 1), "n2"))
@@ -95,7 +85,7 @@ def test_a_vote_survives_a_crash(cluster: MakeCluster, vote: Vote, solo: MakeSol
     assert not again.ask(vote(2, (9, 1), "n3")).vote_granted
 
 
-def test_a_restart_of_all_nodes_at_once_loses_nothing(cluster: MakeCluster) -> None:
+def test_a_restart_of_all_nodes_at_once_loses_nothing() -> None:
     """PySyncObj: terms began at 0 again, and a slow node overwrote what was committed."""
     three = cluster()
     three.elect(N1)
@@ -113,7 +103,7 @@ def test_a_restart_of_all_nodes_at_once_loses_nothing(cluster: MakeCluster) -> N
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_the_leader_does_not_count_its_unwritten_entries(cluster: MakeCluster, size: int) -> None:
+def test_the_leader_does_not_count_its_unwritten_entries(size: int) -> None:
     """etcd (a single node), d-engine: the leader counted an entry that a power cut took away."""
     nodes = cluster(size)
     leader = nodes.elect(N1)
@@ -128,7 +118,7 @@ def test_the_leader_does_not_count_its_unwritten_entries(cluster: MakeCluster, s
 # ---------------------------------------------------------------- members
 
 
-def test_two_leaders_with_one_change_each_have_no_disjoint_majorities(cluster: MakeCluster) -> None:
+def test_two_leaders_with_one_change_each_have_no_disjoint_majorities() -> None:
     """The error in the thesis (Ongaro, raft-dev, July 2015): a change before anything was committed in the term."""
     four = cluster(4)
     first = four.elect(N1)
@@ -150,7 +140,7 @@ def test_two_leaders_with_one_change_each_have_no_disjoint_majorities(cluster: M
         four.elect(N1)
 
 
-def test_a_snapshots_configuration_replaces_an_uncommitted_one(cluster: MakeCluster) -> None:
+def test_a_snapshots_configuration_replaces_an_uncommitted_one() -> None:
     """ScyllaDB, openraft: after a snapshot the configuration of cut-off entries stayed in force."""
     five = cluster(5)
     old = five.elect(N1)
@@ -171,7 +161,7 @@ def test_a_snapshots_configuration_replaces_an_uncommitted_one(cluster: MakeClus
     assert old.configuration.voters == {N1, N2, N3, N4}
 
 
-def test_cutting_off_a_change_brings_the_one_before_it_back(solo: MakeSolo, append: Append) -> None:
+def test_cutting_off_a_change_brings_the_one_before_it_back() -> None:
     """ScyllaDB: after two changes and a truncation, the index of the older one was lost."""
     node = solo()
     node.lead()
@@ -187,7 +177,7 @@ def test_cutting_off_a_change_brings_the_one_before_it_back(solo: MakeSolo, appe
     assert node.core.status().configuration_index == 3
 
 
-def test_a_learner_stays_one_when_a_snapshot_says_so(cluster: MakeCluster) -> None:
+def test_a_learner_stays_one_when_a_snapshot_says_so() -> None:
     """dragonboat: a node that got a snapshot took itself for a voter."""
     three = cluster(learners=1)
     three.elect(N1)
@@ -202,7 +192,7 @@ def test_a_learner_stays_one_when_a_snapshot_says_so(cluster: MakeCluster) -> No
     assert (three.cores[N4].role, three.cores[N4].term) == (Role.FOLLOWER, 2)
 
 
-def test_a_demoted_leader_with_the_only_long_log_can_still_win(cluster: MakeCluster) -> None:
+def test_a_demoted_leader_with_the_only_long_log_can_still_win() -> None:
     """Our random walks found this: its change is not committed, and the other log is too short (thesis 4.2.2)."""
     two = cluster(2)
     leader = two.elect(N1)
@@ -219,7 +209,7 @@ def test_a_demoted_leader_with_the_only_long_log_can_still_win(cluster: MakeClus
 # ---------------------------------------------------------------- logs
 
 
-def test_repeated_and_reordered_appends_lose_nothing_that_was_acknowledged(solo: MakeSolo, append: Append) -> None:
+def test_repeated_and_reordered_appends_lose_nothing_that_was_acknowledged() -> None:
     """databend, RedisRaft: a late, short AppendEntries cut off what followed, and prev = 0 cut off all."""
     node = solo()
     short, long = append(2, (1, 1), 2), append(2, (1, 1), 2, 2, 2)
@@ -228,7 +218,7 @@ def test_repeated_and_reordered_appends_lose_nothing_that_was_acknowledged(solo:
     assert [entry.index for entry in node.disk.entries] == [1, 2, 3, 4]
 
 
-def test_prev_0_after_a_compaction_cuts_off_nothing(solo: MakeSolo, append: Append) -> None:
+def test_prev_0_after_a_compaction_cuts_off_nothing() -> None:
     node = solo(1, 1, 1, commit=4)
     node.settle()
     node.core.compacted(SnapshotMeta(3, 1, node.core.configuration, 1, ""))
@@ -237,7 +227,7 @@ def test_prev_0_after_a_compaction_cuts_off_nothing(solo: MakeSolo, append: Appe
     assert (node.core.first_index, node.core.last_index) == (4, 4)
 
 
-def test_a_deposed_leader_cuts_off_nothing_committed(cluster: MakeCluster) -> None:
+def test_a_deposed_leader_cuts_off_nothing_committed() -> None:
     """CCF: a leader that became a follower rolled back to what it had last heard to be committed."""
     five = cluster(5)
     leader = five.elect(N1)
@@ -250,7 +240,7 @@ def test_a_deposed_leader_cuts_off_nothing_committed(cluster: MakeCluster) -> No
     assert leader.last_index == leader.commit == 4
 
 
-def test_the_last_entry_is_committed_without_new_proposals(cluster: MakeCluster) -> None:
+def test_the_last_entry_is_committed_without_new_proposals() -> None:
     """camunda: only entries were counted, not heartbeats, so that the last one waited for the next."""
     three = cluster()
     leader = three.elect(N1)
@@ -265,7 +255,7 @@ def test_the_last_entry_is_committed_without_new_proposals(cluster: MakeCluster)
 # ---------------------------------------------------------------- reads
 
 
-def test_a_leader_by_transfer_answers_no_read_too_early(cluster: MakeCluster) -> None:
+def test_a_leader_by_transfer_answers_no_read_too_early() -> None:
     """etcd, TiKV, RedisRaft: a new leader answered with a commit index older than its predecessor's."""
     three = cluster()
     leader = three.elect(N1)
@@ -282,7 +272,7 @@ def test_a_leader_by_transfer_answers_no_read_too_early(cluster: MakeCluster) ->
     assert three.reads[N2] != []
 
 
-def test_reads_from_before_a_pause_are_not_confirmed_by_later_answers(cluster: MakeCluster) -> None:
+def test_reads_from_before_a_pause_are_not_confirmed_by_later_answers() -> None:
     """etcd: answers to a paused leader's old requests were matched with reads that came later."""
     three = cluster()
     old = three.elect(N1)
@@ -311,7 +301,7 @@ def test_reads_from_before_a_pause_are_not_confirmed_by_later_answers(cluster: M
     assert three.reads[N1][1:] == [ReadState("after", None)]
 
 
-def test_a_slow_clock_does_not_stretch_a_lease_too_far(cluster: MakeCluster) -> None:
+def test_a_slow_clock_does_not_stretch_a_lease_too_far() -> None:
     """TiKV: the leader's clock goes slower than the others', which elect while it still trusts its lease."""
     config = RaftConfig(lease_reads=True, heartbeat_interval=0.1, max_clock_drift=0.5)
     three = cluster(config=config)
@@ -334,9 +324,7 @@ def test_a_slow_clock_does_not_stretch_a_lease_too_far(cluster: MakeCluster) -> 
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_a_longer_log_in_an_earlier_term_wins_over_a_shorter_one_in_a_later(
-    cluster: MakeCluster, solo: MakeSolo, pre_vote: bool
-) -> None:
+def test_a_longer_log_in_an_earlier_term_wins_over_a_shorter_one_in_a_later(pre_vote: bool) -> None:
     """etcd, canonical/raft, raft-rs: with pre-vote, each ignored the other for ever."""
     three = cluster(config=RaftConfig(heartbeat_interval=0.1, pre_vote=pre_vote))
     three.disks[N1] = solo(2, term=5).disk
@@ -348,9 +336,7 @@ def test_a_longer_log_in_an_earlier_term_wins_over_a_shorter_one_in_a_later(
     assert three.leader().node_id == N3
 
 
-def test_a_follower_that_still_remembers_a_dead_leader_grants_a_pre_vote_in_time(
-    solo: MakeSolo, append: Append
-) -> None:
+def test_a_follower_that_still_remembers_a_dead_leader_grants_a_pre_vote_in_time() -> None:
     """raft-rs: pre-vote and check-quorum together, with a leader that was never forgotten."""
     node = solo(draw=0.999)
     node.ask(append(2, (1, 1)))
@@ -359,7 +345,7 @@ def test_a_follower_that_still_remembers_a_dead_leader_grants_a_pre_vote_in_time
     assert node.ask(PreVoteRequest(3, N3, 1, 1)).vote_granted
 
 
-def test_a_leader_that_only_a_bridge_hears_steps_down(cluster: MakeCluster) -> None:
+def test_a_leader_that_only_a_bridge_hears_steps_down() -> None:
     """openraft: the bridge's heartbeats kept a leader in office that could commit nothing."""
     five = cluster(5)
     leader = five.elect(N1)
@@ -373,7 +359,7 @@ def test_a_leader_that_only_a_bridge_hears_steps_down(cluster: MakeCluster) -> N
 
 
 @pytest.mark.parametrize("direction", ["deaf", "mute"])
-def test_a_leader_with_one_way_links_does_not_stay(cluster: MakeCluster, direction: str) -> None:
+def test_a_leader_with_one_way_links_does_not_stay(direction: str) -> None:
     three = cluster()
     three.elect(N1)
     for other in (N2, N3):
@@ -384,7 +370,7 @@ def test_a_leader_with_one_way_links_does_not_stay(cluster: MakeCluster, directi
     assert three.leader().commit == three.leader().last_index
 
 
-def test_an_earlier_leaders_heartbeats_stop_no_election(solo: MakeSolo, append: Append) -> None:
+def test_an_earlier_leaders_heartbeats_stop_no_election() -> None:
     """butane: any heartbeat restarted the timer."""
     node = solo(term=2)
     while node.core.role is Role.FOLLOWER:
@@ -394,7 +380,7 @@ def test_an_earlier_leaders_heartbeats_stop_no_election(solo: MakeSolo, append: 
         assert node.now < 1.2
 
 
-def test_split_votes_end(cluster: MakeCluster) -> None:
+def test_split_votes_end() -> None:
     """openraft, fluree: a timeout drawn once and for all splits the votes for ever."""
     two = cluster(2, config=RaftConfig(heartbeat_interval=0.1, pre_vote=False), seed=3)
     for core in two.cores.values():
@@ -406,7 +392,7 @@ def test_split_votes_end(cluster: MakeCluster) -> None:
 # ---------------------------------------------------------------- snapshots, hand-over, stores
 
 
-def test_after_a_snapshot_the_term_is_the_leaders(cluster: MakeCluster) -> None:
+def test_after_a_snapshot_the_term_is_the_leaders() -> None:
     """jgroups-raft: the follower's term became that of the snapshot's last entry."""
     three = cluster()
     three.elect(N1)
@@ -425,7 +411,7 @@ def test_after_a_snapshot_the_term_is_the_leaders(cluster: MakeCluster) -> None:
     assert three.data_of(N3) == ["a", "b"]
 
 
-def test_a_node_that_began_with_a_snapshot_starts_again(cluster: MakeCluster) -> None:
+def test_a_node_that_began_with_a_snapshot_starts_again() -> None:
     """curvine: the restarted node's commit index was beyond its log, and it never came up again."""
     three = cluster()
     leader = three.elect(N1)
@@ -442,7 +428,7 @@ def test_a_node_that_began_with_a_snapshot_starts_again(cluster: MakeCluster) ->
     assert three.data_of(N4) == ["a", "b"]
 
 
-def test_hand_overs_under_load_lose_nothing(cluster: MakeCluster) -> None:
+def test_hand_overs_under_load_lose_nothing() -> None:
     """hashicorp/raft: entries were taken while the leadership changed hands, and got lost."""
     three = cluster()
     three.elect(N1)
@@ -461,7 +447,7 @@ def test_hand_overs_under_load_lose_nothing(cluster: MakeCluster) -> None:
     assert len(taken) >= 40
 
 
-def test_a_wiped_node_under_its_old_id_does_not_vote(solo: MakeSolo, vote: Vote, append: Append) -> None:
+def test_a_wiped_node_under_its_old_id_does_not_vote() -> None:
     """sofa-jraft: it had forgotten its vote, and gave it a second time."""
     node = solo(stored=Stored())
     assert not node.ask(vote(2, (1, 1), "n3")).vote_granted

@@ -13,6 +13,7 @@ from orbit_lite.model import LogEntry, NodeId, RaftCommand
 from orbit_lite.raft import ChangeRefused, Member, NotLeader, ProposalDropped, RaftConfig, Role, TransferFailed
 from orbit_lite.raft.core.messages import Ready
 from tests.raft.cores import Cluster
+from tests.raft.makers import cluster
 
 STEPS = 400
 
@@ -195,7 +196,7 @@ class Walk:
 
 @pytest.mark.slow
 @pytest.mark.seeds(60, of=200)
-def test_no_history_breaks_a_property_of_figure_3(cluster: Callable[..., Cluster], seed: int) -> None:
+def test_no_history_breaks_a_property_of_figure_3(seed: int) -> None:
     config = RaftConfig(
         heartbeat_interval=0.1,
         election_timeout_min=0.5,

@@ -8,12 +8,10 @@ from __future__ import annotations
 import difflib
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from tests.raft.scenario_language import play
 
 pytestmark = pytest.mark.quick
 
@@ -24,7 +22,7 @@ REWRITE = "ORBIT_REWRITE_SCENARIOS"
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_the_scenario_happens_as_written(path: Path, play: Callable[[str], str]) -> None:
+def test_the_scenario_happens_as_written(path: Path) -> None:
     expected = path.read_text(encoding="utf-8")
     actual = play(expected)
     if os.environ.get(REWRITE) == "1":
@@ -34,7 +32,7 @@ def test_the_scenario_happens_as_written(path: Path, play: Callable[[str], str])
         pytest.fail("\n".join(diff), pytrace=False)
 
 
-def test_a_different_outcome_is_noticed(play: Callable[[str], str]) -> None:
+def test_a_different_outcome_is_noticed() -> None:
     told = "Prose.\n> nodes a\n> elect a\n  a is follower\n"
     assert play(told) != told
     assert play(play(told)) == play(told)

@@ -15,6 +15,7 @@ from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.helpers.machines import Ledger
 from tests.raft.cores import configuration, snapshot_meta
+from tests.raft.makers import solo
 from tests.raft.stores import LEADER, ME, data, store_of
 
 #: What a command of `Table.write` counts in the log.
@@ -114,7 +115,7 @@ async def test_a_large_state_is_saved_when_a_replay_would_take_long():
     assert len(table.saved) == 2
 
 
-def test_large_commands_wait_for_a_log_as_large_as_the_state(solo):
+def test_large_commands_wait_for_a_log_as_large_as_the_state():
     node = solo().lead()
     node.propose(*["x" * 60_000] * 4)
     node.core.snapshot = replace(snapshot_meta(1, 1, b"", configuration([])), size=300_000)

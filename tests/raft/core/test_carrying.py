@@ -3,6 +3,7 @@
 import pytest
 
 from orbit_lite.model import NodeId
+from tests.raft.makers import solo
 
 N2 = NodeId("n2")
 
@@ -19,7 +20,7 @@ def answer_heartbeats(node, seconds):
 
 
 @pytest.mark.parametrize("case", ["entries", "probe", "probe that heartbeats overtake", "an older copy fails"])
-def test_entries_are_sent_again_only_when_the_transport_no_longer_carries_them(solo, case):
+def test_entries_are_sent_again_only_when_the_transport_no_longer_carries_them(case):
     node = solo().elect()
     if "probe" not in case:
         node.acknowledge_all()

@@ -6,6 +6,7 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, Member
+from tests.raft.makers import solo
 
 pytestmark = pytest.mark.quick
 
@@ -29,14 +30,14 @@ def write_steadily(node, *, lag, seconds=3.0):
 
 
 @pytest.mark.parametrize("lag", [0.01, 0.2, 0.8])
-def test_a_learner_that_is_always_a_little_behind_gets_its_vote(solo, lag):
+def test_a_learner_that_is_always_a_little_behind_gets_its_vote(lag):
     node = solo(size=2, learners=2).lead()
     write_steadily(node, lag=lag)
     node.core.change(Member(LEARNER), LEARNER, node.now)
     assert LEARNER in node.core.configuration.voters
 
 
-def test_a_learner_that_answers_but_is_more_than_an_election_timeout_behind_gets_no_vote(solo):
+def test_a_learner_that_answers_but_is_more_than_an_election_timeout_behind_gets_no_vote():
     node = solo(size=2, learners=2).lead()
     node.propose("the learner confirms this entry late")
     node.acknowledge(VOTER)
@@ -50,7 +51,7 @@ def test_a_learner_that_answers_but_is_more_than_an_election_timeout_behind_gets
         node.core.change(Member(LEARNER), LEARNER, node.now)
 
 
-def test_a_learner_gets_no_vote_before_it_knows_the_members(solo):
+def test_a_learner_gets_no_vote_before_it_knows_the_members():
     node = solo(size=2, learners=2).lead()
     node.after(0.2)
     node.core.change(None, NodeId("n3"), node.now)

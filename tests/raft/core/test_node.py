@@ -2,46 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import pytest
 
 from orbit_lite.errors import InternalError
-from orbit_lite.model import AppendEntriesRequest, NodeId, VoteRequest
 from orbit_lite.raft import HardState, RaftConfig, Role, StoreCorrupt, Stored
 from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.core.messages import Ready
 from orbit_lite.raft.core.node import RaftCore
 from tests.raft.cores import data
-
-if TYPE_CHECKING:
-    from tests.raft.cores import Cluster, Solo
-
-    MakeSolo = Callable[..., Solo]
-    MakeCluster = Callable[..., Cluster]
-    Append = Callable[..., AppendEntriesRequest]
-    Vote = Callable[..., VoteRequest]
-
-N1, N2, N3 = (NodeId(f"n{number}") for number in range(1, 4))
+from tests.raft.makers import N1, N2, append, cluster, solo
 
 
-def test_a_new_core_hands_out_committed_entries_and_nothing_to_persist(solo: MakeSolo) -> None:
+def test_a_new_core_hands_out_committed_entries_and_nothing_to_persist() -> None:
     node = solo(1, 1, commit=2)
     ready = node.core.ready()
     assert (ready.must_persist, [entry.index for entry in ready.committed]) == (False, [1, 2])
     assert not node.core.has_ready()
 
 
-def test_a_notice_commits_and_gets_no_answer(solo: MakeSolo, append: Append) -> None:
+def test_a_notice_commits_and_gets_no_answer() -> None:
     node = solo(1, 1)
     node.core.receive(replace(append(1, (3, 1)), leader_commit=3), token=NOTICE, now=0.0)
     ready = node.core.ready()
     assert (ready.committed[-1].index, ready.answers, node.core.duties.answers) == (3, (), [])
 
 
-def test_there_is_one_write_at_a_time(solo: MakeSolo, append: Append) -> None:
+def test_there_is_one_write_at_a_time() -> None:
     node = solo()
     node.give(append(2, (1, 1), 2))
     first = node.core.ready()
@@ -54,7 +42,7 @@ def test_there_is_one_write_at_a_time(solo: MakeSolo, append: Append) -> None:
     assert [entry.index for entry in second.entries] == [3, 4]
 
 
-def test_entries_that_are_replaced_while_they_are_written_are_written_anew(solo: MakeSolo, append: Append) -> None:
+def test_entries_that_are_replaced_while_they_are_written_are_written_anew() -> None:
     node = solo()
     node.give(append(2, (1, 1), 2, 2))
     first = node.core.ready()
@@ -67,7 +55,7 @@ def test_entries_that_are_replaced_while_they_are_written_are_written_anew(solo:
     assert node.core.status().durable == 3
 
 
-def test_a_commit_alone_is_not_worth_a_write(solo: MakeSolo, append: Append) -> None:
+def test_a_commit_alone_is_not_worth_a_write() -> None:
     node = solo()
     node.ask(append(2, (1, 1), 2, commit=1))
     node.give(append(2, (2, 2), commit=2))
@@ -76,7 +64,7 @@ def test_a_commit_alone_is_not_worth_a_write(solo: MakeSolo, append: Append) -> 
     assert node.disk.hard_state == HardState(2, N2, 2)
 
 
-def test_messages_of_a_new_term_wait_until_it_is_durable(solo: MakeSolo) -> None:
+def test_messages_of_a_new_term_wait_until_it_is_durable() -> None:
     node = solo(size=1, learners=1)
     node.now = node.core.next_deadline
     node.core.handle_timer(node.now)
@@ -89,7 +77,7 @@ def test_messages_of_a_new_term_wait_until_it_is_durable(solo: MakeSolo) -> None
     node.core.ready()
 
 
-def test_many_entries_are_handed_out_in_pieces(solo: MakeSolo) -> None:
+def test_many_entries_are_handed_out_in_pieces() -> None:
     node = solo(*[1] * 3000, commit=3001)
     pieces = []
     while node.core.has_ready():
@@ -98,12 +86,12 @@ def test_many_entries_are_handed_out_in_pieces(solo: MakeSolo) -> None:
     assert max(pieces) <= 1024
 
 
-def test_a_write_that_was_not_handed_out_cannot_be_done(solo: MakeSolo) -> None:
+def test_a_write_that_was_not_handed_out_cannot_be_done() -> None:
     with pytest.raises(InternalError, match="no write is under way"):
         solo().core.persisted(Ready(hard_state=HardState(1)), 0.0)
 
 
-def test_a_timer_that_comes_early_has_no_effect(solo: MakeSolo) -> None:
+def test_a_timer_that_comes_early_has_no_effect() -> None:
     node = solo()
     node.core.handle_timer(node.core.next_deadline - 0.001)
     assert node.core.role is Role.FOLLOWER
@@ -114,14 +102,14 @@ def test_a_timer_that_comes_early_has_no_effect(solo: MakeSolo) -> None:
     "stored",
     [Stored(HardState(term=1, commit=1)), Stored(HardState(term=1, commit=3)), None],
 )
-def test_a_store_that_lost_committed_entries_or_the_term_is_corrupt(solo: MakeSolo, stored: Stored | None) -> None:
+def test_a_store_that_lost_committed_entries_or_the_term_is_corrupt(stored: Stored | None) -> None:
     if stored is None:
         stored = Stored(HardState(term=1), entries=solo(2, 3).disk.stored().entries)
     with pytest.raises(StoreCorrupt):
         RaftCore(N1, RaftConfig(), stored, now=0.0, random=lambda: 0.0)
 
 
-def test_a_restarted_node_has_its_durable_state(solo: MakeSolo, append: Append, vote: Vote) -> None:
+def test_a_restarted_node_has_its_durable_state() -> None:
     node = solo()
     node.ask(append(2, (1, 1), 2, 2, commit=2))
     node.ask(append(2, (3, 2), 2, commit=2))
@@ -132,7 +120,7 @@ def test_a_restarted_node_has_its_durable_state(solo: MakeSolo, append: Append, 
     assert again.core.leader is None
 
 
-def test_the_status_is_complete(solo: MakeSolo) -> None:
+def test_the_status_is_complete() -> None:
     node = solo(learners=1).lead()
     node.propose("a")
     node.now += 0.05
@@ -149,7 +137,7 @@ def test_the_status_is_complete(solo: MakeSolo) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_same_inputs_give_the_same_outputs(cluster: MakeCluster, seed: int) -> None:
+def test_the_same_inputs_give_the_same_outputs(seed: int) -> None:
     def history() -> list[str]:
         five = cluster(5, seed=seed)
         seen: list[str] = []
@@ -163,7 +151,7 @@ def test_the_same_inputs_give_the_same_outputs(cluster: MakeCluster, seed: int) 
     assert history() == history()
 
 
-def test_everything_proposed_is_applied_everywhere_in_order(cluster: MakeCluster) -> None:
+def test_everything_proposed_is_applied_everywhere_in_order() -> None:
     three = cluster()
     three.elect(N1)
     for number in range(50):

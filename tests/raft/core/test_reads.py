@@ -2,26 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
-
-from orbit_lite.model import AppendEntriesRequest, NodeId
+from orbit_lite.model import NodeId
 from orbit_lite.raft import RaftConfig, ReadIndexRequest, ReadIndexResponse, Role
 from orbit_lite.raft.core.messages import Outgoing, ReadState
 from orbit_lite.raft.core.reads import Rounds
+from tests.raft.cores import Solo
+from tests.raft.makers import N1, N2, N3, append, cluster, solo
 
-if TYPE_CHECKING:
-    from tests.raft.cores import Cluster, Solo
-
-    MakeSolo = Callable[..., Solo]
-    MakeCluster = Callable[..., Cluster]
-    Append = Callable[..., AppendEntriesRequest]
-
-N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
 LEASE = RaftConfig(lease_reads=True, heartbeat_interval=0.1, max_clock_drift=0.1)
 
 
-def test_a_read_waits_for_a_round_that_begins_after_it(solo: MakeSolo) -> None:
+def test_a_read_waits_for_a_round_that_begins_after_it() -> None:
     node = solo().lead()
     before = node.propose("a")
     node.core.read("r", node.now)
@@ -33,7 +24,7 @@ def test_a_read_waits_for_a_round_that_begins_after_it(solo: MakeSolo) -> None:
     assert node.reads == [ReadState("r", 2)]  # what was committed when it came
 
 
-def test_a_refusal_confirms_the_leader_as_well(solo: MakeSolo) -> None:
+def test_a_refusal_confirms_the_leader_as_well() -> None:
     """A refusal is an answer in the same term."""
     node = solo().lead()
     node.core.read("r", node.now)
@@ -42,7 +33,7 @@ def test_a_refusal_confirms_the_leader_as_well(solo: MakeSolo) -> None:
     assert node.reads == [ReadState("r", 2)]
 
 
-def test_a_majority_has_to_confirm(solo: MakeSolo) -> None:
+def test_a_majority_has_to_confirm() -> None:
     node = solo(size=5, learners=1).lead()
     node.core.read("r", node.now)
     node.settle()
@@ -52,7 +43,7 @@ def test_a_majority_has_to_confirm(solo: MakeSolo) -> None:
     assert node.reads == [ReadState("r", 2)]
 
 
-def test_reads_that_come_together_share_a_round(solo: MakeSolo) -> None:
+def test_reads_that_come_together_share_a_round() -> None:
     node = solo().lead()
     for token in "abc":
         node.core.read(token, node.now)
@@ -68,7 +59,7 @@ def test_reads_that_come_together_share_a_round(solo: MakeSolo) -> None:
     assert [state.token for state in node.reads] == ["a", "b", "c", "d", "e"]
 
 
-def test_the_next_heartbeat_replaces_a_lost_round(solo: MakeSolo) -> None:
+def test_the_next_heartbeat_replaces_a_lost_round() -> None:
     node = solo().lead()
     node.core.read("a", node.now)
     node.settle()
@@ -79,7 +70,7 @@ def test_the_next_heartbeat_replaces_a_lost_round(solo: MakeSolo) -> None:
     assert [state.token for state in node.reads] == ["a", "b"]
 
 
-def test_a_new_leader_answers_no_read_before_it_committed_an_entry_of_its_term(solo: MakeSolo) -> None:
+def test_a_new_leader_answers_no_read_before_it_committed_an_entry_of_its_term() -> None:
     """Until then it does not know which entries are committed (§8)."""
     node = solo(2, 2).elect()
     node.core.read("r", node.now)
@@ -91,14 +82,14 @@ def test_a_new_leader_answers_no_read_before_it_committed_an_entry_of_its_term(s
     assert node.reads == [ReadState("r", 4)]
 
 
-def test_a_single_voter_answers_at_once(solo: MakeSolo) -> None:
+def test_a_single_voter_answers_at_once() -> None:
     node = solo(size=1, learners=1).elect()
     node.core.read("r", node.now)
     assert node.settle() == []
     assert node.reads == [ReadState("r", 2)]
 
 
-def test_a_leader_that_steps_down_fails_its_reads(solo: MakeSolo, append: Append) -> None:
+def test_a_leader_that_steps_down_fails_its_reads() -> None:
     node = solo().lead()
     node.core.read("r", node.now)
     asked = node.give(ReadIndexRequest(2, N2))
@@ -107,7 +98,7 @@ def test_a_leader_that_steps_down_fails_its_reads(solo: MakeSolo, append: Append
     assert node.answers[asked] == ReadIndexResponse(3, None, None)
 
 
-def test_answers_to_rounds_of_an_earlier_leadership_confirm_nothing(solo: MakeSolo, append: Append) -> None:
+def test_answers_to_rounds_of_an_earlier_leadership_confirm_nothing() -> None:
     node = solo().lead()
     node.core.read("r", node.now)
     old = node.settle()
@@ -121,7 +112,7 @@ def test_answers_to_rounds_of_an_earlier_leadership_confirm_nothing(solo: MakeSo
     assert node.reads == [ReadState("r", None)]
 
 
-def test_a_follower_asks_the_leader(solo: MakeSolo, append: Append) -> None:
+def test_a_follower_asks_the_leader() -> None:
     node = solo().lead()
     asked = node.give(ReadIndexRequest(2, N3))
     node.settle()
@@ -129,14 +120,14 @@ def test_a_follower_asks_the_leader(solo: MakeSolo, append: Append) -> None:
     assert node.answers[asked] == ReadIndexResponse(2, 2, N1)
 
 
-def test_a_follower_names_the_leader(solo: MakeSolo, append: Append) -> None:
+def test_a_follower_names_the_leader() -> None:
     node = solo()
     assert node.ask(ReadIndexRequest(1, N3)) == ReadIndexResponse(1, None, None)
     node.ask(append(2, (1, 1)))
     assert node.ask(ReadIndexRequest(2, N3)) == ReadIndexResponse(2, None, N2)
 
 
-def test_a_deposed_leader_answers_no_read(cluster: MakeCluster) -> None:
+def test_a_deposed_leader_answers_no_read() -> None:
     three = cluster()
     old = three.elect(N1)
     three.isolate(N1)
@@ -173,7 +164,7 @@ def confirm(node: Solo) -> None:
     node.acknowledge_all()
 
 
-def test_a_lease_lasts_from_the_beginning_of_a_round_that_a_majority_answered(solo: MakeSolo) -> None:
+def test_a_lease_lasts_from_the_beginning_of_a_round_that_a_majority_answered() -> None:
     node = solo(config=LEASE).lead()
     node.out.clear()
     began = node.core.next_deadline
@@ -188,18 +179,18 @@ def test_a_lease_lasts_from_the_beginning_of_a_round_that_a_majority_answered(so
     assert not leased(node)
 
 
-def test_without_the_setting_there_is_no_lease(solo: MakeSolo) -> None:
+def test_without_the_setting_there_is_no_lease() -> None:
     node = solo().lead()
     confirm(node)
     assert not leased(node)
 
 
-def test_there_is_no_lease_before_a_round_is_confirmed(solo: MakeSolo) -> None:
+def test_there_is_no_lease_before_a_round_is_confirmed() -> None:
     node = solo(config=LEASE).elect()
     assert not leased(node)
 
 
-def test_time_that_stood_still_ends_a_lease(solo: MakeSolo) -> None:
+def test_time_that_stood_still_ends_a_lease() -> None:
     node = solo(config=LEASE).lead()
     confirm(node)
     node.now += 30.0
@@ -209,7 +200,7 @@ def test_time_that_stood_still_ends_a_lease(solo: MakeSolo) -> None:
     assert leased(node)
 
 
-def test_a_leader_that_began_to_hand_over_has_no_lease(solo: MakeSolo) -> None:
+def test_a_leader_that_began_to_hand_over_has_no_lease() -> None:
     """Voters let the target win although they hear the leader."""
     node = solo(config=LEASE).lead()
     confirm(node)
@@ -244,7 +235,7 @@ def test_rounds_that_nobody_answers_are_forgotten_in_the_end() -> None:
     assert rounds.began == 4999.0
 
 
-def test_every_request_of_a_leader_carries_the_latest_round(solo: MakeSolo) -> None:
+def test_every_request_of_a_leader_carries_the_latest_round() -> None:
     node = solo().lead()
     sent: list[Outgoing] = node.after(0.25) + node.propose("a")
     assert [one.round for one in sent] == sorted(one.round for one in sent)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import given
@@ -16,15 +14,8 @@ from orbit_lite.raft import InstallSnapshotRequest, InstallSnapshotResponse, Pro
 from orbit_lite.raft.core.leader import lead
 from orbit_lite.raft.core.messages import Outgoing
 from orbit_lite.raft.core.progress import Progress
-from tests.raft.cores import data
-
-if TYPE_CHECKING:
-    from tests.raft.cores import Cluster, Solo
-
-    MakeSolo = Callable[..., Solo]
-    MakeCluster = Callable[..., Cluster]
-
-N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
+from tests.raft.cores import Cluster, Solo, data
+from tests.raft.makers import N1, N2, N3, N4, cluster, solo
 
 
 def to_n2(sent: list[Outgoing]) -> list[Outgoing]:
@@ -69,7 +60,7 @@ def rounds(cluster: Cluster, follower: NodeId) -> int:
     ],
 )
 def test_the_logs_meet_after_one_request_for_each_term_in_conflict(
-    cluster: MakeCluster, solo: MakeSolo, leader: tuple[int, ...], follower: tuple[int, ...]
+    leader: tuple[int, ...], follower: tuple[int, ...]
 ) -> None:
     """§5.3: one AppendEntries for each term with conflicting entries, rather than one per entry; at either end."""
     two = cluster(2, config=replace(cluster().config, max_append_entries=1000))
@@ -86,7 +77,7 @@ def test_the_logs_meet_after_one_request_for_each_term_in_conflict(
     assert two.cores[N2].log.slice(1, core.last_index) == core.log.slice(1, core.last_index)
 
 
-def test_refusals_of_acknowledged_entries_are_stale(solo: MakeSolo) -> None:
+def test_refusals_of_acknowledged_entries_are_stale() -> None:
     node = solo(2, 2).lead()
     [sent] = to_n2(node.propose("a"))
     node.acknowledge_all()
@@ -94,7 +85,7 @@ def test_refusals_of_acknowledged_entries_are_stale(solo: MakeSolo) -> None:
     assert state(node) is ProgressState.REPLICATE
 
 
-def test_a_hint_beyond_what_was_asked_makes_no_loop(solo: MakeSolo) -> None:
+def test_a_hint_beyond_what_was_asked_makes_no_loop() -> None:
     node = solo(2, 2, 2).elect()
     tries = 0
     while sent := to_n2(node.out):
@@ -107,27 +98,27 @@ def test_a_hint_beyond_what_was_asked_makes_no_loop(solo: MakeSolo) -> None:
 # ---------------------------------------------------------------- the window
 
 
-def test_until_the_logs_fit_one_request_is_on_the_way(solo: MakeSolo) -> None:
+def test_until_the_logs_fit_one_request_is_on_the_way() -> None:
     node = solo().elect()
     node.out.clear()
     assert to_n2(node.propose("a")) == []
     assert state(node) is ProgressState.PROBE
 
 
-def test_then_requests_follow_each_other_up_to_the_window(solo: MakeSolo) -> None:
+def test_then_requests_follow_each_other_up_to_the_window() -> None:
     node = solo(config=RaftConfig(max_inflight_appends=2, max_append_entries=1)).lead()
     sent = to_n2(node.propose(*"abcd"))
     assert [span(one) for one in sent] == [(2, 1), (3, 1)]
     assert [span(one) for one in to_n2(node.reply(sent[0], node.success(sent[0])))] == [(4, 1)]
 
 
-def test_the_window_counts_bytes_as_well(solo: MakeSolo) -> None:
+def test_the_window_counts_bytes_as_well() -> None:
     node = solo(config=RaftConfig(max_inflight_bytes=1000, max_append_entries=1)).lead()
     sent = to_n2(node.propose(*(text * 300 for text in "abcd")))
     assert [span(one) for one in sent] == [(2, 1), (3, 1)]
 
 
-def test_new_entries_leave_together_when_the_ones_before_them_are_committed(solo: MakeSolo) -> None:
+def test_new_entries_leave_together_when_the_ones_before_them_are_committed() -> None:
     """Under load they share requests and writes, and followers learn of each commit with the next entries."""
     node = solo().lead()
     [first] = to_n2(node.propose("a"))
@@ -139,7 +130,7 @@ def test_new_entries_leave_together_when_the_ones_before_them_are_committed(solo
     assert second.request.leader_commit == 3
 
 
-def test_new_entries_do_not_wait_long_where_messages_take_long(solo: MakeSolo) -> None:
+def test_new_entries_do_not_wait_long_where_messages_take_long() -> None:
     """Between data centres several requests are on their way."""
     node = solo(config=RaftConfig(heartbeat_interval=0.1)).lead()
     node.propose("a")
@@ -151,7 +142,7 @@ def test_new_entries_do_not_wait_long_where_messages_take_long(solo: MakeSolo) -
     assert [span(one) for one in to_n2(node.out)] == [(3, 2)]
 
 
-def test_a_new_entry_does_not_wait_if_the_ones_before_it_left_long_ago(solo: MakeSolo) -> None:
+def test_a_new_entry_does_not_wait_if_the_ones_before_it_left_long_ago() -> None:
     node = solo(config=RaftConfig(heartbeat_interval=0.1)).lead()
     node.propose("a")
     node.after(0.11)  # a heartbeat leaves meanwhile
@@ -159,7 +150,7 @@ def test_a_new_entry_does_not_wait_if_the_ones_before_it_left_long_ago(solo: Mak
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from([0.0, 0.003, 0.011, 0.04])), max_size=12))
-def test_neither_heartbeats_nor_reads_keep_an_entry_back(solo: MakeSolo, steps: list[tuple[bool, float]]) -> None:
+def test_neither_heartbeats_nor_reads_keep_an_entry_back(steps: list[tuple[bool, float]]) -> None:
     """steps: whether a read comes or an entry, and the time until the next one. No follower answers."""
     node = solo(config=RaftConfig(heartbeat_interval=0.1, lease_reads=False, max_inflight_appends=100)).lead()
     due = {}
@@ -176,9 +167,7 @@ def test_neither_heartbeats_nor_reads_keep_an_entry_back(solo: MakeSolo, steps: 
 
 
 @pytest.mark.parametrize("order", [(N2, N3), (N3, N2)])
-def test_only_the_follower_that_forwarded_a_proposal_learns_of_its_commit_at_once(
-    solo: MakeSolo, order: tuple[NodeId, ...]
-) -> None:
+def test_only_the_follower_that_forwarded_a_proposal_learns_of_its_commit_at_once(order: tuple[NodeId, ...]) -> None:
     node = solo().lead()
     _, index = node.core.propose([data("a")], node.now, sender=N2)
     sent = {one.to: one for one in node.settle()}
@@ -188,7 +177,7 @@ def test_only_the_follower_that_forwarded_a_proposal_learns_of_its_commit_at_onc
     assert node.reply(notice, node.success(notice)) == []
 
 
-def test_a_change_of_the_members_does_not_wait(solo: MakeSolo) -> None:
+def test_a_change_of_the_members_does_not_wait() -> None:
     """The entries before it may need the majority that it brings."""
     node = solo(size=2).lead()
     node.propose("a")
@@ -197,7 +186,7 @@ def test_a_change_of_the_members_does_not_wait(solo: MakeSolo) -> None:
     assert node.core.commit == node.core.last_index
 
 
-def test_a_leader_that_removes_itself_leaves_no_entry_behind(cluster: MakeCluster) -> None:
+def test_a_leader_that_removes_itself_leaves_no_entry_behind() -> None:
     three = cluster(3)
     three.elect(N1).change(None, N1, three.now)
     three.pump(N1)
@@ -207,7 +196,7 @@ def test_a_leader_that_removes_itself_leaves_no_entry_behind(cluster: MakeCluste
     assert three.data_of(N2) == ["a"]
 
 
-def test_requests_hold_as_many_entries_as_fit(solo: MakeSolo) -> None:
+def test_requests_hold_as_many_entries_as_fit() -> None:
     config = RaftConfig(max_append_bytes=2000, max_append_entries=3)
     node = solo(config=config).lead()
     sizes = [1, 1, 1, 1, 3000, 600, 600, 600, 1]
@@ -216,7 +205,7 @@ def test_requests_hold_as_many_entries_as_fit(solo: MakeSolo) -> None:
     assert [span(one) for one in sent] == [(2, 3), (5, 1), (6, 1), (7, 2), (9, 2)]
 
 
-def test_no_request_reaches_four_mebibytes_on_the_wire(solo: MakeSolo) -> None:
+def test_no_request_reaches_four_mebibytes_on_the_wire() -> None:
     """Orbit-RS accepts no larger message; base64 makes data a third larger."""
     config = RaftConfig(max_append_bytes=3 * 1024 * 1024 - 64 * 1024, max_entry_bytes=3 * 1024 * 1024 - 64 * 1024)
     node = solo(config=config).lead()
@@ -236,7 +225,7 @@ def test_no_request_reaches_four_mebibytes_on_the_wire(solo: MakeSolo) -> None:
 # ---------------------------------------------------------------- what gets lost
 
 
-def test_a_request_that_did_not_arrive_is_sent_again_once_the_follower_is_there(solo: MakeSolo) -> None:
+def test_a_request_that_did_not_arrive_is_sent_again_once_the_follower_is_there() -> None:
     node = solo().lead()
     [sent] = to_n2(node.propose("a"))
     node.core.unreachable(sent, node.now)
@@ -247,7 +236,7 @@ def test_a_request_that_did_not_arrive_is_sent_again_once_the_follower_is_there(
     assert [span(one) for one in to_n2(node.reply(heartbeat, node.success(heartbeat)))] == [(2, 2)]
 
 
-def test_a_request_whose_answer_is_overdue_is_sent_again(solo: MakeSolo) -> None:
+def test_a_request_whose_answer_is_overdue_is_sent_again() -> None:
     node = solo().lead()
     assert len(to_n2(node.propose("a"))) == 1
     again = []
@@ -259,7 +248,7 @@ def test_a_request_whose_answer_is_overdue_is_sent_again(solo: MakeSolo) -> None
     assert [span(one) for one in again] == [(2, 1)]
 
 
-def test_an_unreachable_follower_is_sent_nothing_but_heartbeats(solo: MakeSolo) -> None:
+def test_an_unreachable_follower_is_sent_nothing_but_heartbeats() -> None:
     node = solo(config=RaftConfig(check_quorum=False)).lead()
     for _ in range(50):
         node.propose("a")
@@ -270,7 +259,7 @@ def test_an_unreachable_follower_is_sent_nothing_but_heartbeats(solo: MakeSolo) 
     assert to_n2(node.out) == []
 
 
-def test_old_news_of_failure_changes_nothing(solo: MakeSolo) -> None:
+def test_old_news_of_failure_changes_nothing() -> None:
     node = solo().lead()
     [sent] = to_n2(node.propose("a"))
     node.acknowledge_all()
@@ -278,7 +267,7 @@ def test_old_news_of_failure_changes_nothing(solo: MakeSolo) -> None:
     assert state(node) is ProgressState.REPLICATE
 
 
-def test_the_last_entry_is_committed_by_what_follows_it(solo: MakeSolo) -> None:
+def test_the_last_entry_is_committed_by_what_follows_it() -> None:
     """Without further proposals, the answer to a heartbeat shows that the follower is there, and it gets the entry."""
     node = solo().lead()
     for sent in to_n2(node.propose("a")):
@@ -301,7 +290,7 @@ def compacted(node: Solo, index: int, content: bytes = b"abcdefgh") -> SnapshotM
 
 
 @pytest.fixture
-def behind(solo: MakeSolo) -> tuple[Solo, SnapshotMeta, Outgoing]:
+def behind() -> tuple[Solo, SnapshotMeta, Outgoing]:
     """Return a leader, its snapshot, and the first chunk that it sends to n2."""
     node = solo().elect()
     node.acknowledge(N3)
@@ -364,7 +353,7 @@ def test_a_newer_snapshot_is_sent_instead_and_answers_about_the_old_one_do_not_c
     assert node.core.status().followers[0].match_index == 0
 
 
-def test_some_entries_stay_behind_a_snapshot_for_those_a_little_behind(solo: MakeSolo) -> None:
+def test_some_entries_stay_behind_a_snapshot_for_those_a_little_behind() -> None:
     node = solo(config=RaftConfig(snapshot_trailing_entries=2)).lead()
     node.propose(*"abcdef")
     node.acknowledge_all()
@@ -376,7 +365,7 @@ def test_some_entries_stay_behind_a_snapshot_for_those_a_little_behind(solo: Mak
     assert node.core.snapshot == meta
 
 
-def test_snapshots_follow_the_bytes_of_the_log_too(solo: MakeSolo) -> None:
+def test_snapshots_follow_the_bytes_of_the_log_too() -> None:
     """An entry of 300 bytes has 400 in base64, and 160 around it."""
     node = solo(config=RaftConfig(snapshot_bytes=1500, snapshot_trailing_bytes=1500)).lead()
     node.propose(*["x" * 300] * 6)
@@ -388,7 +377,7 @@ def test_snapshots_follow_the_bytes_of_the_log_too(solo: MakeSolo) -> None:
 
 
 @pytest.mark.parametrize("trailing", [0, 3])
-def test_a_follower_far_behind_catches_up(cluster: MakeCluster, trailing: int) -> None:
+def test_a_follower_far_behind_catches_up(trailing: int) -> None:
     three = cluster(config=replace(cluster().config, snapshot_trailing_entries=trailing))
     three.elect(N1)
     three.isolate(N3)
@@ -405,7 +394,7 @@ def test_a_follower_far_behind_catches_up(cluster: MakeCluster, trailing: int) -
     assert three.data_of(N3) == list("abcdefghi")
 
 
-def test_a_new_node_gets_all_by_snapshot_and_log(cluster: MakeCluster) -> None:
+def test_a_new_node_gets_all_by_snapshot_and_log() -> None:
     three = cluster()
     leader = three.elect(N1)
     three.propose("a", "b")
@@ -444,7 +433,7 @@ def test_requests_are_counted_until_they_are_acknowledged() -> None:
     assert (progress.inflight_appends, progress.inflight_bytes, progress.match_index) == (1, 30, 5)
 
 
-def test_a_small_state_is_saved_before_the_log_has_grown_to_its_limit(solo):
+def test_a_small_state_is_saved_before_the_log_has_grown_to_its_limit():
     node = solo().lead()
     node.propose(*["x" * 450_000] * 4)
     assert not node.core.is_snapshot_due(2, 5)

@@ -5,17 +5,16 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_lite.model import AppendEntriesRequest, NodeId
+from orbit_lite.model import AppendEntriesRequest
 from orbit_lite.raft import RaftConfig, Role, TimeoutNowRequest
 from orbit_lite.raft.core.messages import Outgoing
 from orbit_lite.raft.core.patience import Patience
 from orbit_lite.raft.metrics import RaftMetrics
-
-N2, N3 = NodeId("n2"), NodeId("n3")
+from tests.raft.makers import N2, N3, solo
 
 
 @pytest.fixture
-def lead(solo):
+def lead():
     """Return a function that makes a leader with one new entry, whose transport sees no bytes move."""
 
     def make(command="a", **options):
@@ -142,7 +141,7 @@ def test_it_stays_if_the_others_are_no_majority_without_it(lead, size, silent):
     assert stalls(node)
 
 
-def test_it_stays_with_a_hung_disk_if_nobody_else_can_be_elected(solo):
+def test_it_stays_with_a_hung_disk_if_nobody_else_can_be_elected():
     node = solo(size=2).lead()
     node.core.duties.begin_write(node.now)
     assert run(node, 15, reached={N2}) is None

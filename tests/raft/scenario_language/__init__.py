@@ -14,21 +14,14 @@ it are what happened; all other lines are prose. Nothing moves unless a command 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from .commands import Commands
-
-if TYPE_CHECKING:
-    from tests.raft.cores import Packet
-
-    from .world import MakeCluster
 
 __all__ = ["play"]
 
 
-def play(text: str, make_cluster: MakeCluster, make_packet: type[Packet]) -> str:
+def play(text: str) -> str:
     """The scenario with what really happened below each command."""
-    world, lines = Commands(make_cluster, make_packet), []
+    world, lines = Commands(), []
     for line in text.splitlines():
         if line.startswith("> "):
             lines += [line, *world.do(line[2:])]

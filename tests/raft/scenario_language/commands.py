@@ -12,6 +12,8 @@ from orbit_lite.model import AppendEntriesResponse, LiteCommand, LiteKind, LogEn
 from orbit_lite.raft import HardState, Member, PreVoteRequest, RaftConfig, ReadIndexRequest, Role, Stored
 from orbit_lite.raft.core.messages import Outgoing
 from orbit_lite.raft.core.node import RaftCore
+from tests.raft.cores import Packet
+from tests.raft.makers import cluster
 
 from .text import log_text, state_text
 from .world import Draws, World
@@ -47,7 +49,7 @@ class Commands(World):
         values: dict[str, Any] = {"heartbeat_interval": 0.1, "snapshot_trailing_entries": 0}
         values |= options  # written as in a configuration file
         nodes = names + learners
-        self.cluster = self.make_cluster(len(names), learners=len(learners), config=RaftConfig(**values), names=nodes)
+        self.cluster = cluster(len(names), learners=len(learners), config=RaftConfig(**values), names=nodes)
         for node in nodes:
             self.start(node)
             self.seen[NodeId(node)] = state_text(self.core(node))
@@ -238,7 +240,7 @@ class Commands(World):
             core.read(f"read {self.reads}", self.cluster.now)
         else:
             sent = Outgoing(core.leader, ReadIndexRequest(core.term, node_id))
-            self.cluster.packets.append(self.make_packet(node_id, sent))
+            self.cluster.packets.append(Packet(node_id, sent))
             self.tell_requests(node_id, [sent])
 
     def do_change(self, name: str, node: str, member: Member | None) -> None:

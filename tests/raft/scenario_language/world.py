@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import Any
 
 from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.raft import ReadIndexResponse, Request, Role
 from orbit_lite.raft.core.messages import Outgoing, ReadState, Ready
+from tests.raft.cores import Cluster, Packet
 
 from .text import entries_text, request_text, response_text, state_text, write_text
 
-if TYPE_CHECKING:
-    from tests.raft.cores import Cluster, Packet
-
-__all__ = ["Draws", "MakeCluster", "World"]
-
-MakeCluster = Callable[..., "Cluster"]
+__all__ = ["Draws", "World"]
 
 
 class Draws(random.Random):
@@ -37,9 +33,7 @@ class World:
 
     cluster: Cluster
 
-    def __init__(self, make_cluster: MakeCluster, make_packet: type[Packet]) -> None:
-        self.make_cluster = make_cluster
-        self.make_packet = make_packet
+    def __init__(self) -> None:
         self.lines: list[str] = []
         self.is_terse = False
         self.paused: set[NodeId] = set()
