@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -43,9 +43,7 @@ from orbit_proto.orbit.shared import (
     MessageTargetProtoUnicast,
     NodeIdProto,
 )
-
-if TYPE_CHECKING:
-    from tests.converters.codecs import Wire
+from tests.converters.codecs import Wire
 
 ERROR = MessageContentProto(error=ErrorProto("x"))
 NAMELESS = NodeIdProto(namespace="default")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -22,9 +22,7 @@ from orbit_proto.orbit.consensus import (
     VoteRequestProto,
     VoteResponseProto,
 )
-
-if TYPE_CHECKING:
-    from tests.converters.codecs import Wire
+from tests.converters.codecs import Wire
 
 pytestmark = pytest.mark.quick
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -43,9 +43,7 @@ from orbit_proto.orbit.lite import (
 from orbit_proto.orbit.lite import InstallSnapshotRequest as InstallSnapshotProto
 from orbit_proto.orbit.lite import ReadIndexResponse as ReadIndexResponseProto
 from orbit_proto.orbit.lite import SnapshotMeta as SnapshotMetaProto
-
-if TYPE_CHECKING:
-    from tests.converters.codecs import Wire
+from tests.converters.codecs import Wire
 
 CLUSTER = Configuration("c", (Member(NodeId("a", "n"), "h:1"),))
 META = SnapshotMeta(7, 2, CLUSTER, 0, "ab")

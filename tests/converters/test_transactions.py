@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -53,9 +53,7 @@ from orbit_proto.orbit.transactions import (
     TransactionVoteProtoVoteType,
     VoteMessage,
 )
-
-if TYPE_CHECKING:
-    from tests.converters.codecs import Wire
+from tests.converters.codecs import Wire
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 ID = TransactionId("t", NodeId("a", "n"), EPOCH)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import betterproto
 import pytest
@@ -21,9 +21,7 @@ from orbit_lite.model import InfoResponse, KeyKind
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.testing import strategies as orbit
 from orbit_proto.orbit import consensus, lite, shared, transactions
-
-if TYPE_CHECKING:
-    from tests.converters.codecs import Google, Wire
+from tests.converters.codecs import Google, Wire
 
 STRING_KEYED = orbit.addressable_references(kinds=[KeyKind.STRING])
 NAMES, NUMBERS = st.text(max_size=20), st.integers(0, (1 << 64) - 1)

@@ -17,7 +17,7 @@ import pytest
 import orbit_lite
 from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import Channel, Server, ServerConfig
-from tests.faults.scene import PATIENCE, Alone, Attacked, Peer, Target
+from tests.faults.scene import PATIENCE, Alone, Attacked, Peer, Serve, Target
 from tests.helpers.frames import PREFACE
 
 
@@ -69,6 +69,18 @@ async def serve() -> AsyncIterator[Callable[..., Awaitable[Attacked]]]:
     await asyncio.sleep(0)
     left = {task for task in asyncio.all_tasks() - before - {asyncio.current_task()} if not task.done()}
     assert not left, left
+
+
+@pytest.fixture
+async def attacked(serve: Serve) -> Attacked:
+    """A server with the default limits."""
+    return await serve()
+
+
+@pytest.fixture
+async def peer(attacked: Attacked) -> Peer:
+    """An attacker that is connected to that server."""
+    return await attacked.connect()
 
 
 @pytest.fixture

@@ -42,6 +42,13 @@ VICTIM_DEADLINE = 5.0
 PATIENCE = 30.0
 #: Seconds after which an attacked server that reads nothing more is left alone.
 STALLED = 10.0
+#: Error codes of HTTP/2.
+PROTOCOL, FLOW_CONTROL, SETTINGS_TIMEOUT, STREAM_CLOSED, FRAME_SIZE = 0x1, 0x3, 0x4, 0x5, 0x6
+REFUSED, CANCEL, COMPRESSION, CALM = 0x7, 0x8, 0x9, 0xB
+
+#: The fixtures `serve` and `hostile`.
+Serve = Callable[..., Awaitable["Attacked"]]
+Hostile = Callable[..., Awaitable[Channel]]
 
 
 class Peer(Frames):

@@ -4,15 +4,24 @@ nothing. And what looks like a flood and is none, which has to be served."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import pytest
 
 from orbit_lite.rpc.link.stream import Stream
-from tests.faults.scene import Attacked
-from tests.helpers.frames import ACK, END_HEADERS, END_STREAM, PADDED
-
-Serve = Callable[..., Awaitable["Attacked"]]
+from tests.faults.scene import CALM, Attacked, Peer, Serve
+from tests.helpers.frames import (
+    ACK,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    PADDED,
+    PING,
+    PRIORITY,
+    RST_STREAM,
+    SETTINGS,
+)
 
 SETTINGS_FRAMES = 200_000
 PINGS = 300_000
@@ -24,8 +33,6 @@ PRIORITIES = 200_000
 EMPTY_MESSAGES = 12_000
 SMALL_MESSAGES = 8_000
 TINY_REQUESTS = 10_000
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0x0, 0x1, 0x2, 0x3, 0x4, 0x6, 0x7, 0x8
-PROTOCOL, CALM = 0x1, 0xB
 BLOCK = 1000  # frames that are written at once
 
 
@@ -37,27 +44,21 @@ def repeated(data: bytes, count: int) -> list[bytes]:
 # ---------------------------------------------------------------- SETTINGS and PING
 
 
-async def test_settings_flood_without_reading(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_settings_flood_without_reading(peer: Peer) -> None:
     await peer.flood(repeated(peer.settings(), SETTINGS_FRAMES))
     goaway = await peer.goaway()
     assert (goaway.code, goaway.debug) == (CALM, b"too_many_settings")
     assert len([got for got in peer.seen if got.kind == SETTINGS and got.flags & ACK]) <= 100
 
 
-async def test_settings_of_ten_thousand_entries(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_settings_of_ten_thousand_entries(peer: Peer) -> None:
     await peer.send(peer.settings([(0xFF, 0)] * 10_000))
     goaway = await peer.goaway()
     assert (goaway.code, goaway.debug) == (CALM, b"too_many_settings")
 
 
 @pytest.mark.parametrize("with_stream", [False, True])
-async def test_ping_flood_without_reading(serve: Serve, with_stream: bool) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_ping_flood_without_reading(peer: Peer, with_stream: bool) -> None:
     if with_stream:
         await peer.send(peer.headers(1, peer.request("/test.Target/Hang")))
     await peer.flood(repeated(peer.frame(PING, 0, 0, b"12345678"), PINGS))
@@ -66,9 +67,7 @@ async def test_ping_flood_without_reading(serve: Serve, with_stream: bool) -> No
     assert len([got for got in peer.seen if got.kind == PING and got.flags & ACK]) <= 100
 
 
-async def test_ping_flood_with_reading(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_ping_flood_with_reading(peer: Peer) -> None:
     answered = 0
     try:
         while answered < 100:
@@ -83,10 +82,8 @@ async def test_ping_flood_with_reading(serve: Serve) -> None:
     assert [(got.code, got.debug) for got in peer.seen if got.kind == GOAWAY] == [(CALM, b"too_many_pings")]
 
 
-async def test_a_ping_for_each_piece_of_data_measures_the_path_and_is_no_flood(serve: Serve) -> None:
+async def test_a_ping_for_each_piece_of_data_measures_the_path_and_is_no_flood(peer: Peer) -> None:
     """As clients do that estimate the bandwidth-delay product (gRFC A8 allows it)."""
-    attacked = await serve()
-    peer = await attacked.connect()
     fields = peer.request("/test.Target/Pour")
     await peer.send(peer.headers(1, fields) + peer.data(1, peer.message(), end=True))
     for _ in range(200):
@@ -98,9 +95,7 @@ async def test_a_ping_for_each_piece_of_data_measures_the_path_and_is_no_flood(s
 
 
 @pytest.mark.slow
-async def test_acknowledgements_of_pings_that_nobody_sent_end_somewhere(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_acknowledgements_of_pings_that_nobody_sent_end_somewhere(peer: Peer) -> None:
     await peer.flood(repeated(peer.frame(PING, ACK, 0, b"12345678"), 1_000_000))
     assert (await peer.goaway()).code == CALM
 
@@ -112,9 +107,7 @@ async def test_acknowledgements_of_pings_that_nobody_sent_end_somewhere(serve: S
     ("flags", "payload"), [(0, b""), (PADDED, b"\x00"), (PADDED, b"\xff" + bytes(255))], ids=["empty", "1", "256"]
 )
 @pytest.mark.parametrize("path", ["/test.Target/Hang", "/test.Target/Sink"])
-async def test_data_without_content(serve: Serve, path: str, flags: int, payload: bytes) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_data_without_content(peer: Peer, path: str, flags: int, payload: bytes) -> None:
     await peer.send(peer.headers(1, peer.request(path)))
     await peer.flood(repeated(peer.frame(DATA, flags, 1, payload), EMPTY_FRAMES))
     goaway = await peer.goaway()
@@ -135,9 +128,7 @@ async def test_padding_is_given_back_to_flow_control(serve: Serve) -> None:
     assert attacked.target.messages == 600
 
 
-async def test_empty_header_blocks_in_the_place_of_trailers(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_empty_header_blocks_in_the_place_of_trailers(peer: Peer) -> None:
     await peer.flood(
         peer.headers(stream_id, peer.request("/test.Target/Hang")) + peer.frame(HEADERS, END_HEADERS, stream_id)
         for stream_id in range(1, 4000, 2)
@@ -161,9 +152,7 @@ async def test_one_byte_frames_that_nobody_reads(serve: Serve) -> None:
     assert [(len(data), size) for data, size in stream._data] == [(ONE_BYTE_PACKETS, ONE_BYTE_PACKETS)]
 
 
-async def test_one_byte_frames_that_come_together_are_bounded_by_their_window(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_one_byte_frames_that_come_together_are_bounded_by_their_window(attacked: Attacked, peer: Peer) -> None:
     await peer.send(peer.headers(1, peer.request("/test.Target/Hang")))
     await peer.flood(repeated(peer.data(1, b"x"), ONE_BYTE_FRAMES))
     await peer.send(peer.frame(PING, 0, 0, b"all read"))
@@ -174,9 +163,7 @@ async def test_one_byte_frames_that_come_together_are_bounded_by_their_window(se
     assert len(stream._data) < ONE_BYTE_FRAMES / 100
 
 
-async def test_empty_messages_are_served(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_empty_messages_are_served(attacked: Attacked, peer: Peer) -> None:
     await peer.send(peer.headers(1, peer.request("/test.Target/Sink")))
     await peer.flood(repeated(peer.data(1, peer.message()), EMPTY_MESSAGES))
     await peer.send(peer.data(1, b"", end=True))
@@ -184,9 +171,7 @@ async def test_empty_messages_are_served(serve: Serve) -> None:
     assert attacked.target.messages == EMPTY_MESSAGES
 
 
-async def test_small_messages_that_are_read_are_served(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_small_messages_that_are_read_are_served(attacked: Attacked, peer: Peer) -> None:
     await peer.send(peer.headers(1, peer.request("/test.Target/Sink")))
     await peer.flood(repeated(peer.data(1, peer.message(b"\x0a\x03abc")), SMALL_MESSAGES))
     await peer.send(peer.data(1, b"", end=True))
@@ -198,9 +183,7 @@ async def test_small_messages_that_are_read_are_served(serve: Serve) -> None:
 
 
 @pytest.mark.parametrize("stream_id", [0, 1])
-async def test_window_update_flood(serve: Serve, stream_id: int) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_window_update_flood(peer: Peer, stream_id: int) -> None:
     await peer.send(peer.headers(1, peer.request("/test.Target/Hang")))
     await peer.flood(repeated(peer.window(stream_id, 1), UPDATES))
     goaway = await peer.goaway()
@@ -208,10 +191,8 @@ async def test_window_update_flood(serve: Serve, stream_id: int) -> None:
 
 
 @pytest.mark.slow
-async def test_window_updates_of_a_reader_of_much_data_are_no_flood(serve: Serve) -> None:
+async def test_window_updates_of_a_reader_of_much_data_are_no_flood(peer: Peer) -> None:
     """Two for each piece of data, however many."""
-    attacked = await serve()
-    peer = await attacked.connect()
     fields = peer.request("/test.Target/Pour")
     await peer.send(peer.headers(1, fields) + peer.data(1, peer.message(), end=True))
     for _ in range(3000):
@@ -220,9 +201,7 @@ async def test_window_updates_of_a_reader_of_much_data_are_no_flood(serve: Serve
     assert not [got for got in peer.seen if got.kind == GOAWAY]
 
 
-async def test_priority_churn_on_idle_streams(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_priority_churn_on_idle_streams(peer: Peer) -> None:
     depends = (0).to_bytes(4, "big") + b"\x10"
     await peer.flood(
         b"".join(peer.frame(PRIORITY, 0, stream_id, depends) for stream_id in range(start, start + 2 * BLOCK, 2))
@@ -231,16 +210,13 @@ async def test_priority_churn_on_idle_streams(serve: Serve) -> None:
     assert (await peer.goaway()).code == CALM
 
 
-async def test_frames_of_unknown_types_are_ignored_up_to_a_point(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_frames_of_unknown_types_are_ignored_up_to_a_point(peer: Peer) -> None:
     await peer.flood([peer.frame(0x42, 0xFF, 1, bytes(16_384))] * 2000)
     goaway = await peer.goaway()
     assert (goaway.code, goaway.debug) == (CALM, b"too_many_bytes")
 
 
-async def test_what_is_unknown_is_ignored(serve: Serve) -> None:
-    attacked = await serve()
+async def test_what_is_unknown_is_ignored(attacked: Attacked) -> None:
     peer = await attacked.connect(settings=[(0xFACE, 7)])
     await peer.send(
         peer.frame(0x42, 0xFF, 0, b"?")
@@ -255,9 +231,7 @@ async def test_what_is_unknown_is_ignored(serve: Serve) -> None:
     assert (await peer.end_of(1))["grpc-status"] == "0"
 
 
-async def test_a_mixture_below_each_limit_meets_the_last_one(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_mixture_below_each_limit_meets_the_last_one(peer: Peer) -> None:
     await peer.send(peer.headers(1, peer.request("/test.Target/Hang")))
     piece = b"".join(
         [

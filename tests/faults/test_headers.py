@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 
 from orbit_lite.rpc import ServerCall
-from tests.faults.scene import Attacked, Peer
-from tests.helpers.frames import END_HEADERS, END_STREAM
-
-Serve = Callable[..., Awaitable["Attacked"]]
+from tests.faults.scene import CALM, COMPRESSION, PROTOCOL, Attacked, Peer, Serve
+from tests.helpers.frames import (
+    CONTINUATION,
+    END_HEADERS,
+    END_STREAM,
+    GOAWAY,
+    HEADERS,
+    RST_STREAM,
+)
 
 EMPTY_CONTINUATIONS = 100_000
 LARGE_CONTINUATIONS = 4096
 REFERENCES = 12_000
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, CONTINUATION = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7, 0x9
-PROTOCOL, COMPRESSION, CALM = 0x1, 0x9, 0xB
 
 
 async def serves(peer: Peer, stream_id: int) -> bool:
@@ -31,9 +33,7 @@ async def serves(peer: Peer, stream_id: int) -> bool:
 
 
 @pytest.mark.parametrize("size", [0, 1, 16_384])
-async def test_a_header_block_without_end_is_cut_off(serve: Serve, size: int) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_header_block_without_end_is_cut_off(peer: Peer, size: int) -> None:
     begin = peer.frame(HEADERS, END_STREAM, 1, peer.headers(1, peer.request())[9:])
     more = peer.frame(CONTINUATION, 0, 1, (b"\x00\x01a\x00" * size)[:size])
     count = LARGE_CONTINUATIONS if size > 1000 else EMPTY_CONTINUATIONS
@@ -42,9 +42,7 @@ async def test_a_header_block_without_end_is_cut_off(serve: Serve, size: int) ->
     assert (goaway.code, goaway.debug) == (CALM, b"too_many_continuations")
 
 
-async def test_at_most_eight_continuations_are_taken(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_at_most_eight_continuations_are_taken(peer: Peer) -> None:
     block = peer.headers(1, peer.request())[9:]
     pieces = [block[at : at + 6] for at in range(0, len(block), 6)]
     head, *middle = pieces[:8]
@@ -64,9 +62,7 @@ async def test_at_most_eight_continuations_are_taken(serve: Serve) -> None:
     assert (await peer.goaway()).code == CALM
 
 
-async def test_a_string_that_never_ends_is_not_waited_for(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_string_that_never_ends_is_not_waited_for(peer: Peer) -> None:
     literal = b"\x00\x01a\x7f" + bytes.fromhex("81ffff3f")  # a value of about 2^27 bytes
     await peer.flood(
         [
@@ -77,9 +73,7 @@ async def test_a_string_that_never_ends_is_not_waited_for(serve: Serve) -> None:
     assert (await peer.goaway()).code == CALM
 
 
-async def test_a_string_longer_than_its_block_is_a_compression_error(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_string_longer_than_its_block_is_a_compression_error(peer: Peer) -> None:
     await peer.send(peer.frame(HEADERS, END_HEADERS, 1, b"\x00\x01a\x7f" + bytes.fromhex("81ffff3f") + b"x" * 100))
     assert (await peer.goaway()).code == COMPRESSION
 
@@ -87,9 +81,7 @@ async def test_a_string_longer_than_its_block_is_a_compression_error(serve: Serv
 # ---------------------------------------------------------------- HPACK
 
 
-async def test_an_hpack_bomb_is_not_unpacked(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_an_hpack_bomb_is_not_unpacked(peer: Peer) -> None:
     large = b"\x40\x01a\x7f" + b"\x81\x1e" + b"x" * 4000  # a literal that enters the table, of 4000 bytes
     await peer.send(peer.frame(HEADERS, END_HEADERS | END_STREAM, 1, large + b"\xbe" * REFERENCES))
     goaway = await peer.goaway()
@@ -102,10 +94,8 @@ async def test_an_hpack_bomb_is_not_unpacked(serve: Serve) -> None:
     ids=["1500 empty", "130 empty", "one large", "seventeen"],
 )
 async def test_a_header_list_over_the_limit_is_refused_and_the_connection_goes_on(
-    serve: Serve, fields: list[tuple[str, str]]
+    attacked: Attacked, peer: Peer, fields: list[tuple[str, str]]
 ) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
     await peer.send(peer.headers(1, [*peer.request("/test.Target/Counted"), *fields], end=True))
     end = await peer.end_of(1)
     assert (end[":status"], end.get("grpc-status", "8")) in {("200", "8"), ("431", "8")}
@@ -113,9 +103,7 @@ async def test_a_header_list_over_the_limit_is_refused_and_the_connection_goes_o
     assert await serves(peer, 3)
 
 
-async def test_a_refused_header_list_leaves_the_tables_of_both_in_step(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_refused_header_list_leaves_the_tables_of_both_in_step(peer: Peer) -> None:
     block = peer.encoder.encode([*peer.request(), ("x-kept", "value"), *[("a", "x" * 500)] * 40])
     await peer.send(peer.frame(HEADERS, END_HEADERS | END_STREAM, 1, block))
     assert (await peer.end_of(1)).get("grpc-status", "8") == "8"
@@ -141,15 +129,12 @@ async def test_a_refused_header_list_leaves_the_tables_of_both_in_step(serve: Se
     ],
     ids=lambda block: block[:6].hex(),
 )
-async def test_a_block_that_breaks_hpack_ends_the_connection(serve: Serve, block: bytes) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_block_that_breaks_hpack_ends_the_connection(peer: Peer, block: bytes) -> None:
     await peer.send(peer.frame(HEADERS, END_HEADERS | END_STREAM, 1, block))
     assert (await peer.goaway()).code == COMPRESSION
 
 
-async def test_our_own_table_stays_small_whatever_the_peer_asks_for(serve: Serve) -> None:
-    attacked = await serve()
+async def test_our_own_table_stays_small_whatever_the_peer_asks_for(attacked: Attacked) -> None:
     peer = await attacked.connect(settings=[(0x1, (1 << 32) - 1)])
     peer.decoder.max_allowed_table_size = 4096
     for number in range(200):
@@ -159,10 +144,8 @@ async def test_our_own_table_stays_small_whatever_the_peer_asks_for(serve: Serve
     assert sum(len(name) + len(value) + 32 for name, value in table.entries) <= table.limit - table.room <= 4096
 
 
-async def test_changing_the_table_size_all_the_time_costs_nothing(serve: Serve) -> None:
+async def test_changing_the_table_size_all_the_time_costs_nothing(peer: Peer) -> None:
     """Each SETTINGS empties our table; there is a budget of them."""
-    attacked = await serve()
-    peer = await attacked.connect()
     await peer.flood(peer.settings([(0x1, size % 2 * 4096)]) for size in range(200))
     goaway = await peer.goaway()
     assert (goaway.code, goaway.debug) == (CALM, b"too_many_settings")
@@ -194,9 +177,9 @@ async def test_changing_the_table_size_all_the_time_costs_nothing(serve: Serve) 
     ],
     ids=repr,
 )
-async def test_a_field_that_http2_forbids_resets_its_stream_only(serve: Serve, extra: tuple[str, str]) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_field_that_http2_forbids_resets_its_stream_only(
+    attacked: Attacked, peer: Peer, extra: tuple[str, str]
+) -> None:
     await peer.send(peer.headers(1, [*peer.request("/test.Target/Counted"), extra]))
     got = await peer.next(RST_STREAM, GOAWAY)
     assert (got.kind, got.code) == (RST_STREAM, PROTOCOL)
@@ -205,9 +188,7 @@ async def test_a_field_that_http2_forbids_resets_its_stream_only(serve: Serve, e
 
 
 @pytest.mark.parametrize("missing", [":method", ":scheme", ":path"])
-async def test_a_request_without_its_pseudo_headers_is_none(serve: Serve, missing: str) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_request_without_its_pseudo_headers_is_none(peer: Peer, missing: str) -> None:
     await peer.send(peer.headers(1, [pair for pair in peer.request() if pair[0] != missing]))
     assert (await peer.next(RST_STREAM)).code == PROTOCOL
     assert await serves(peer, 3)
@@ -258,9 +239,7 @@ async def test_a_path_is_matched_exactly_or_not_at_all(serve: Serve, path: str) 
 
 
 @pytest.mark.parametrize("timeout", ["1H", "99999999H", "5M", "10000m"])
-async def test_a_timeout_of_the_grammar_is_taken(serve: Serve, timeout: str) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_timeout_of_the_grammar_is_taken(peer: Peer, timeout: str) -> None:
     fields = [*peer.request(), ("grpc-timeout", timeout)]
     await peer.send(peer.headers(1, fields) + peer.data(1, peer.message(), end=True))
     assert (await peer.end_of(1))["grpc-status"] == "0"
@@ -287,9 +266,7 @@ async def test_a_timeout_of_the_grammar_is_taken(serve: Serve, timeout: str) -> 
         "1SS",
     ],
 )
-async def test_any_other_timeout_is_an_error_and_no_handler_runs(serve: Serve, timeout: str) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_any_other_timeout_is_an_error_and_no_handler_runs(attacked: Attacked, peer: Peer, timeout: str) -> None:
     block = peer.encoder.encode(
         [
             *[(name, value, True) for name, value in peer.request("/test.Target/Counted")],
@@ -302,9 +279,7 @@ async def test_any_other_timeout_is_an_error_and_no_handler_runs(serve: Serve, t
     assert attacked.target.started == 0
 
 
-async def test_long_deadlines_leave_no_timers_behind(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_long_deadlines_leave_no_timers_behind(peer: Peer) -> None:
     fields = [*peer.request(), ("grpc-timeout", "99999999H")]
     for number in range(200):
         stream_id = 2 * number + 1

@@ -22,15 +22,22 @@ from orbit_lite.rpc import (
     ResourceExhausted,
     Unavailable,
 )
-from tests.faults.scene import Peer
+from tests.faults.scene import CALM, CANCEL, PROTOCOL, Hostile, Peer
 from tests.helpers.echo import PATH, say
-from tests.helpers.frames import END_HEADERS, HEAD, OK
+from tests.helpers.frames import (
+    CONTINUATION,
+    END_HEADERS,
+    GOAWAY,
+    HEAD,
+    HEADERS,
+    OK,
+    PING,
+    PUSH_PROMISE,
+    RST_STREAM,
+    SETTINGS,
+)
 from tests.helpers.waiting import until
 
-Hostile = Callable[..., Awaitable[Channel]]
-
-DATA, HEADERS, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, CONTINUATION = 0x0, 0x1, 0x3, 0x4, 0x5, 0x6, 0x7, 0x9
-PROTOCOL, CANCEL, CALM = 0x1, 0x8, 0xB
 #: Attacks.
 CONTINUATIONS = 1000
 FRAMES = 100_000

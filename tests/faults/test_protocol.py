@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 import pytest
 
-from tests.faults.scene import Attacked, Peer
+from tests.faults.scene import FLOW_CONTROL, FRAME_SIZE, PROTOCOL, STREAM_CLOSED, Attacked, Peer, Serve
 from tests.helpers.frames import (
     ACK,
     CONTINUATION,
@@ -24,10 +24,8 @@ from tests.helpers.frames import (
     WITH_PRIORITY,
 )
 
-Serve = Callable[..., Awaitable["Attacked"]]
 Attack = Callable[["Peer"], bytes]
 
-PROTOCOL, FLOW_CONTROL, STREAM_CLOSED, FRAME_SIZE, CALM = 0x1, 0x3, 0x5, 0x6, 0xB
 #: Bytes that a sender without respect for windows sends.
 OVERSENT = 49 << 20
 HANG = "/test.Target/Hang"
@@ -142,19 +140,15 @@ async def test_what_breaks_a_stream_ends_that_stream_only(serve: Serve, name: st
 
 
 @pytest.mark.parametrize("late", ["data", "headers"])
-async def test_frames_after_the_end_of_a_stream_are_refused(serve: Serve, late: str) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_frames_after_the_end_of_a_stream_are_refused(peer: Peer, late: str) -> None:
     more = peer.data(1, b"x") if late == "data" else peer.headers(1, [("a", "b")], end=True)
     await peer.send(peer.headers(1, peer.request(HANG), end=True) + more)
     got = await peer.next(RST_STREAM, GOAWAY)
     assert got.code == STREAM_CLOSED
 
 
-async def test_frames_that_were_under_way_when_a_stream_was_reset_do_no_harm(serve: Serve) -> None:
+async def test_frames_that_were_under_way_when_a_stream_was_reset_do_no_harm(peer: Peer) -> None:
     """Ours may not have arrived when they were sent."""
-    attacked = await serve()
-    peer = await attacked.connect()
     await peer.send(open_stream(peer) + peer.window(1, 0))
     await peer.next(RST_STREAM)
     late = peer.data(1, b"x" * 100) + peer.window(1, 1) + peer.headers(1, [("a", "b")], end=True) + peer.reset(1)
@@ -162,9 +156,7 @@ async def test_frames_that_were_under_way_when_a_stream_was_reset_do_no_harm(ser
     assert (await peer.end_of(3))["grpc-status"] == "0"
 
 
-async def test_the_last_stream_id_is_served(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_the_last_stream_id_is_served(peer: Peer) -> None:
     last = (1 << 31) - 1
     await peer.send(peer.headers(last, peer.request()) + peer.data(last, peer.message(), end=True))
     assert (await peer.end_of(last))["grpc-status"] == "0"
@@ -183,8 +175,7 @@ async def test_the_last_stream_id_is_served(serve: Serve) -> None:
     ],
     ids=["http1", "tls", "typo", "zeros"],
 )
-async def test_what_is_no_preface_is_closed(serve: Serve, data: bytes) -> None:
-    attacked = await serve()
+async def test_what_is_no_preface_is_closed(attacked: Attacked, data: bytes) -> None:
     peer = await attacked.connect(preface=False)
     await peer.send(data)
     codes = {got.code for got in await peer.until_closed() if got.kind == GOAWAY}
@@ -192,8 +183,7 @@ async def test_what_is_no_preface_is_closed(serve: Serve, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("kind", [DATA, HEADERS, PING, WINDOW_UPDATE, 0x42])
-async def test_the_first_frame_has_to_be_settings(serve: Serve, kind: int) -> None:
-    attacked = await serve()
+async def test_the_first_frame_has_to_be_settings(attacked: Attacked, kind: int) -> None:
     peer = await attacked.connect(preface=False)
     await peer.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + peer.frame(kind, END_HEADERS, kind % 2, bytes(8)))
     assert (await peer.goaway()).code == PROTOCOL
@@ -211,9 +201,7 @@ async def test_a_sender_that_ignores_the_streams_window_loses_the_stream(serve: 
     assert attacked.target.messages == 0
 
 
-async def test_a_sender_that_ignores_all_windows_loses_the_connection(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_sender_that_ignores_all_windows_loses_the_connection(peer: Peer) -> None:
     await peer.send(open_stream(peer))
     await peer.flood([peer.data(1, bytes(16_384))] * (OVERSENT // 16_384))
     frames = await peer.until_closed()

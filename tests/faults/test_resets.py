@@ -3,21 +3,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.faults.scene import Attacked, Peer
-from tests.helpers.frames import GOAWAY, RST_STREAM
+from tests.faults.scene import CALM, REFUSED, Attacked, Peer
+from tests.helpers.frames import GOAWAY, PREFACE, RST_STREAM
 
 RESETS = 20_000
 ENDS = 2_000
 OPENS = 2_000
 MAX_STREAMS = 256
 BURST = 200
-CALM, PROTOCOL, REFUSED = 0xB, 0x1, 0x7
-
-Serve = Callable[..., Awaitable["Attacked"]]
 
 
 def ids(count: int) -> Iterator[int]:
@@ -27,9 +24,7 @@ def ids(count: int) -> Iterator[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("path", ["/test.Target/Hang", "/test.Target/Stubborn", "/test.Target/Echo"])
-async def test_rapid_reset_ends_the_connection_and_starts_no_crowd(serve: Serve, path: str) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_rapid_reset_ends_the_connection_and_starts_no_crowd(attacked: Attacked, peer: Peer, path: str) -> None:
     head = peer.request(path)
     await peer.flood(peer.headers(stream_id, head) + peer.reset(stream_id) for stream_id in ids(RESETS))
     goaway = await peer.goaway()
@@ -39,10 +34,8 @@ async def test_rapid_reset_ends_the_connection_and_starts_no_crowd(serve: Serve,
     assert attacked.target.most_alive <= MAX_STREAMS
 
 
-async def test_rapid_reset_of_handlers_that_have_begun_is_counted_too(serve: Serve) -> None:
+async def test_rapid_reset_of_handlers_that_have_begun_is_counted_too(attacked: Attacked, peer: Peer) -> None:
     """The reset comes a turn later, when the handler runs."""
-    attacked = await serve()
-    peer = await attacked.connect()
     head = peer.request("/test.Target/Stubborn")
     for stream_id in ids(RESETS):
         if not await peer.send(peer.headers(stream_id, head)):
@@ -80,9 +73,9 @@ def _short_priority(peer: Peer, stream_id: int) -> bytes:
 @pytest.mark.parametrize(
     "fault", [_window_of_zero, _overflow, _headers_again, _depends_on_itself, _short_priority], ids=lambda f: f.__name__
 )
-async def test_made_you_reset_is_charged_like_a_reset(serve: Serve, fault: Callable[[Peer, int], bytes]) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_made_you_reset_is_charged_like_a_reset(
+    attacked: Attacked, peer: Peer, fault: Callable[[Peer, int], bytes]
+) -> None:
     head = peer.request("/test.Target/Stubborn")
     await peer.flood(peer.headers(stream_id, head) + fault(peer, stream_id) for stream_id in ids(ENDS))
     goaway = await peer.goaway()
@@ -92,9 +85,7 @@ async def test_made_you_reset_is_charged_like_a_reset(serve: Serve, fault: Calla
     assert attacked.target.most_alive <= MAX_STREAMS
 
 
-async def test_data_after_the_end_is_charged_like_a_reset(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_data_after_the_end_is_charged_like_a_reset(attacked: Attacked, peer: Peer) -> None:
     head = peer.request("/test.Target/Stubborn")
     await peer.flood(peer.headers(stream_id, head, end=True) + peer.data(stream_id, b"more") for stream_id in ids(ENDS))
     goaway = await peer.goaway()
@@ -102,26 +93,20 @@ async def test_data_after_the_end_is_charged_like_a_reset(serve: Serve) -> None:
     assert attacked.target.most_alive <= MAX_STREAMS
 
 
-async def test_a_content_length_that_lies_is_charged_like_a_reset(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_content_length_that_lies_is_charged_like_a_reset(attacked: Attacked, peer: Peer) -> None:
     head = [*peer.request("/test.Target/Stubborn"), ("content-length", "3")]
     await peer.flood(peer.headers(stream_id, head) + peer.data(stream_id, b"four") for stream_id in ids(ENDS))
     assert (await peer.goaway()).code == CALM
     assert attacked.target.most_alive <= MAX_STREAMS
 
 
-async def test_malformed_requests_are_charged_like_resets(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_malformed_requests_are_charged_like_resets(peer: Peer) -> None:
     head = [*peer.request(), ("connection", "close")]
     await peer.flood(peer.headers(stream_id, head) for stream_id in ids(ENDS))
     assert (await peer.goaway()).code == CALM
 
 
-async def test_streams_above_the_limit_are_refused_and_then_the_connection(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_streams_above_the_limit_are_refused_and_then_the_connection(attacked: Attacked, peer: Peer) -> None:
     head = peer.request("/test.Target/Hang")
     await peer.flood(peer.headers(stream_id, head) for stream_id in ids(OPENS))
     frames = await peer.until_closed()
@@ -133,12 +118,11 @@ async def test_streams_above_the_limit_are_refused_and_then_the_connection(serve
     assert attacked.target.most_alive <= MAX_STREAMS
 
 
-async def test_requests_right_behind_the_preface_are_refused_without_penalty(serve: Serve) -> None:
+async def test_requests_right_behind_the_preface_are_refused_without_penalty(attacked: Attacked) -> None:
     """A client may open streams before it has read our limit (RFC 9113 §6.5.3): that is no attack."""
-    attacked = await serve()
     peer = await attacked.connect(preface=False)
     head = peer.request("/test.Target/Hang")
-    preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + peer.settings()
+    preface = PREFACE + peer.settings()
     await peer.send(preface + b"".join(peer.headers(stream_id, head) for stream_id in ids(500)))
     for _ in range(500 - MAX_STREAMS):
         assert (await peer.next(RST_STREAM)).code == REFUSED
@@ -147,9 +131,7 @@ async def test_requests_right_behind_the_preface_are_refused_without_penalty(ser
     assert (await peer.next(0x6)).payload == b"alive???"
 
 
-async def test_a_reset_frees_no_place_while_the_handler_cleans_up(serve: Serve) -> None:
-    attacked = await serve()
-    peer = await attacked.connect()
+async def test_a_reset_frees_no_place_while_the_handler_cleans_up(attacked: Attacked, peer: Peer) -> None:
     head = peer.request("/test.Target/Stubborn")
     await peer.send(b"".join(peer.headers(stream_id, head) for stream_id in ids(MAX_STREAMS)))
     while attacked.target.started < MAX_STREAMS:

@@ -6,16 +6,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 import pytest
 
 from orbit_lite.http2 import Http2Config
-from tests.faults.scene import Alone, Attacked, Peer
-from tests.helpers.frames import END_STREAM, PREFACE
+from tests.faults.scene import CALM, CANCEL, PROTOCOL, REFUSED, SETTINGS_TIMEOUT, Alone, Attacked, Peer, Serve
+from tests.helpers.frames import CONTINUATION, DATA, END_STREAM, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS
 from tests.helpers.waiting import until
-
-Serve = Callable[..., Awaitable["Attacked"]]
 
 CONNECTIONS = 500
 HANDSHAKES = 50
@@ -23,9 +21,7 @@ ANSWERS = 200
 #: Growth that is allowed while 200 answers of a mebibyte wait.
 LARGEST_GROWTH = 64 << 20
 SHORT = 0.2
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, CONTINUATION = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7, 0x9
 UNKNOWN = 0xEE
-PROTOCOL, SETTINGS_TIMEOUT, REFUSED, CANCEL, CALM = 0x1, 0x4, 0x7, 0x8, 0xB
 SHORT_TIMES = {
     "preface_timeout": 5 * SHORT,  # the well-behaved peer beside the attacker has to keep these two, too
     "settings_timeout": 7 * SHORT,
@@ -103,8 +99,7 @@ async def test_half_a_frame_is_not_waited_for(serve: Serve, count: int) -> None:
     assert (await peer.goaway()).code == CALM
 
 
-async def test_a_preface_may_come_byte_by_byte(serve: Serve) -> None:
-    attacked = await serve()
+async def test_a_preface_may_come_byte_by_byte(attacked: Attacked) -> None:
     peer = await attacked.connect(preface=False)
     for byte in PREFACE + peer.settings():
         await peer.send(bytes((byte,)))

@@ -1,6 +1,7 @@
 """The one echo service: a method, the usual handlers for it, and calls to it."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from betterproto.lib.google.protobuf import StringValue
@@ -61,3 +62,7 @@ class Served:
 
     async def unary(self, text="", **options):
         return await say(self.channel, text, self.cardinality, **options)
+
+
+#: The fixture `serve` of tests/rpc.
+Serve = Callable[..., Awaitable[Served]]

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from hpack import Decoder, Encoder
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame, RstStreamFrame, SettingsFrame
+
+from orbit_lite.rpc import Channel
+from tests.helpers.frames import HEAD, MESSAGE, OK
 
 
 class RawPeer:
@@ -36,6 +40,12 @@ class RawPeer:
         if end:
             frame.flags.add("END_STREAM")
         self.send(frame)
+
+    def reply(self, stream_id: int) -> None:
+        """Answer a call well, with the text "x"."""
+        self.headers(stream_id, HEAD)
+        self.data(stream_id, MESSAGE)
+        self.headers(stream_id, OK, end=True)
 
     def reset(self, stream_id: int, code: int) -> None:
         self.send(RstStreamFrame(stream_id, error_code=code))
@@ -72,3 +82,8 @@ class RawPeer:
                 frames.append(await self.frame())
         except EOFError:
             return frames
+
+
+#: The fixtures `raw_client` and `raw_server` of tests/rpc.
+RawClient = Callable[..., Awaitable[RawPeer]]
+RawServer = Callable[..., Awaitable[Channel]]

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.http2.wire import Wire
@@ -10,18 +8,12 @@ pytestmark = pytest.mark.pypy
 
 
 @pytest.fixture
-def wire() -> Callable[..., Wire]:
-    """Makes connections of ours: wire(client=…, ready=…, config=…)."""
-    return Wire
-
-
-@pytest.fixture
-def server(wire: Callable[..., Wire]) -> Wire:
+def server() -> Wire:
     """A server after the handshake."""
-    return wire()
+    return Wire()
 
 
 @pytest.fixture
-def client(wire: Callable[..., Wire]) -> Wire:
+def client() -> Wire:
     """A client after the handshake."""
-    return wire(client=True)
+    return Wire(client=True)

@@ -126,9 +126,9 @@ def test_an_attack_ends_the_connection_with_its_word(server: Wire, name: str) ->
 
 
 @pytest.mark.slow
-def test_small_data_that_nobody_reads_is_bounded_by_the_window_alone(wire: Callable[..., Wire]) -> None:
+def test_small_data_that_nobody_reads_is_bounded_by_the_window_alone() -> None:
     """It is legal traffic as long as flow control allows it, whatever the size of its pieces (RFC 9113 §5.2)."""
-    server = wire(config=Http2Config(stream_window=100_000))
+    server = Wire(config=Http2Config(stream_window=100_000))
     server.give(server.headers(1))
     for _ in range(100_000):
         server.give(server.data(1, b"x"))
@@ -138,8 +138,8 @@ def test_small_data_that_nobody_reads_is_bounded_by_the_window_alone(wire: Calla
     assert [got.code for got in server.written(RST_STREAM)] == [ErrorCode.FLOW_CONTROL_ERROR]
 
 
-def test_answers_that_the_peer_does_not_read_are_limited(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(ping_interval=None))
+def test_answers_that_the_peer_does_not_read_are_limited() -> None:
+    server = Wire(config=Http2Config(ping_interval=None))
     assert server.reader.receive(server.ping() * 100, 0.0) == []
     server.reader.receive(server.ping(), 0.0)
     server.take()
@@ -155,8 +155,8 @@ def test_interim_responses_without_end_are_bounded(client: Wire) -> None:
 
 
 @pytest.mark.parametrize("allowed", [256, 5000])
-def test_a_peer_may_cancel_all_streams_that_it_may_open(wire: Callable[..., Wire], allowed: int) -> None:
-    server = wire(config=Http2Config(max_concurrent_streams=allowed))
+def test_a_peer_may_cancel_all_streams_that_it_may_open(allowed: int) -> None:
+    server = Wire(config=Http2Config(max_concurrent_streams=allowed))
     ids = range(1, 2 * allowed, 2)
     server.give(*[server.headers(stream_id) for stream_id in ids])
     assert len(server.give(*[server.reset(stream_id) for stream_id in ids])) == len(ids)
@@ -183,8 +183,8 @@ def test_a_reset_burst_that_is_set_holds_below_max_concurrent_streams(burst: int
         budgets.reset(0.0)
 
 
-def test_refused_streams_do_not_count_as_resets(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(max_concurrent_streams=1, reset_burst=1))
+def test_refused_streams_do_not_count_as_resets() -> None:
+    server = Wire(config=Http2Config(max_concurrent_streams=1, reset_burst=1))
     server.give(server.headers(1), *[server.headers(n) for n in range(3, 503, 2)])
     assert not server.connection.has_failed
 
@@ -278,8 +278,8 @@ def test_pings_at_their_interval_are_welcome(server: Wire, has_streams: bool, in
     assert server.failure().code is ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_any_number_of_pings_where_the_interval_is_none(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(ping_interval=None))
+def test_any_number_of_pings_where_the_interval_is_none() -> None:
+    server = Wire(config=Http2Config(ping_interval=None))
     for _ in range(1000):
         server.give(server.ping())
     assert len(server.written(PING)) == 1000
@@ -351,9 +351,9 @@ def test_many_calls_on_one_connection_are_welcome(server: Wire) -> None:
     assert server.connection.held == 0
 
 
-def test_a_client_that_learns_late_of_a_free_place_is_welcome(wire: Callable[..., Wire]) -> None:
+def test_a_client_that_learns_late_of_a_free_place_is_welcome() -> None:
     """A stream over the limit now and then, among others that are served, does not add up."""
-    server = wire(config=Http2Config(max_concurrent_streams=1))
+    server = Wire(config=Http2Config(max_concurrent_streams=1))
     for stream_id in range(1, 4001, 4):
         (head,) = server.give(server.headers(stream_id, end=True), server.headers(stream_id + 2))
         assert isinstance(head, HeadersReceived)
@@ -364,9 +364,9 @@ def test_a_client_that_learns_late_of_a_free_place_is_welcome(wire: Callable[...
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
-def test_a_quiet_connection_lives_for_months(wire: Callable[..., Wire], is_client: bool) -> None:
+def test_a_quiet_connection_lives_for_months(is_client: bool) -> None:
     """A PING each second, both ways, is no useless traffic however long it lasts; here, many of them at a time."""
-    end = wire(client=is_client, config=Http2Config(ping_interval=None, max_queued_answers=1500))
+    end = Wire(client=is_client, config=Http2Config(ping_interval=None, max_queued_answers=1500))
     pings = (end.ping() + end.ping(b"keepaliv", ack=True)) * 1500
     for _ in range(180):
         end.now += 1500
@@ -376,9 +376,9 @@ def test_a_quiet_connection_lives_for_months(wire: Callable[..., Wire], is_clien
 
 
 @pytest.mark.slow
-def test_updates_of_windows_that_we_use_are_no_useless_traffic(wire: Callable[..., Wire]) -> None:
+def test_updates_of_windows_that_we_use_are_no_useless_traffic() -> None:
     """Nine megabytes of them, and of PINGs."""
-    server = wire(config=Http2Config(ping_interval=None))
+    server = Wire(config=Http2Config(ping_interval=None))
     connection = server.connection
     (head,) = server.give(server.headers(1, end=True))
     assert isinstance(head, HeadersReceived)

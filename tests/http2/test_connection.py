@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import pytest
 from h2 import config as h2_config
@@ -513,8 +513,8 @@ def test_single_bytes_give_the_same_events_as_the_whole(is_client: bool) -> None
     assert told(events) == told(everything(fresh(client=is_client), data))
 
 
-def test_others_can_run_between_many_requests(wire: Callable[..., Wire]) -> None:
-    server = wire()
+def test_others_can_run_between_many_requests() -> None:
+    server = Wire()
     many = b"".join(server.headers(stream_id, end=True) for stream_id in range(1, 201, 2))
     assert len(server.reader.receive(many, 0.0)) == 32
     assert server.reader.has_more
@@ -702,17 +702,17 @@ def failed(reader: FrameReader, now: float) -> ErrorCode | None:
             return None
 
 
-def test_the_preface_has_to_come_in_time(wire: Callable[..., Wire]) -> None:
+def test_the_preface_has_to_come_in_time() -> None:
     for is_client in (True, False):
-        reader = wire(client=is_client, ready=False).reader
+        reader = Wire(client=is_client, ready=False).reader
         assert reader.is_waiting
         assert reader.next_timer() == 10.0
         assert failed(reader, 9.9) is None
         assert failed(reader, 10.0) is ErrorCode.PROTOCOL_ERROR
 
 
-def test_settings_have_to_be_acknowledged_in_time(wire: Callable[..., Wire]) -> None:
-    end = wire(ready=False)
+def test_settings_have_to_be_acknowledged_in_time() -> None:
+    end = Wire(ready=False)
     end.now = 5.0
     end.give(end.PREFACE, end.settings())
     assert end.reader.next_timer() == 10.0

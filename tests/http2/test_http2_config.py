@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from orbit_lite.errors import ConfigurationError
@@ -40,20 +38,20 @@ def settings(payload: bytes) -> dict[int, int]:
     }
 
 
-def test_servers_announce_their_limits(wire: Callable[..., Wire]) -> None:
+def test_servers_announce_their_limits() -> None:
     config = Http2Config(
         max_concurrent_streams=7, stream_window=70_000, connection_window=80_000, max_frame_size=20_000,
         max_header_list_size=9000,
     )  # fmt: skip
-    first, update = wire(ready=False, config=config).take()
+    first, update = Wire(ready=False, config=config).take()
     assert (first.kind, first.flags, first.stream_id) == (0x4, 0, 0)
     assert settings(first.payload) == {3: 7, 4: 70_000, 5: 20_000, 6: 9000}
     assert (update.kind, update.stream_id, int.from_bytes(update.payload, "big")) == (0x8, 0, 80_000 - 65_535)
 
 
-def test_clients_begin_with_the_preface_and_want_no_pushes(wire: Callable[..., Wire]) -> None:
-    connection = wire(client=True, ready=False, config=Http2Config(connection_window=65_535)).connection
+def test_clients_begin_with_the_preface_and_want_no_pushes() -> None:
+    connection = Wire(client=True, ready=False, config=Http2Config(connection_window=65_535)).connection
     output = bytes(connection.take_output())
     assert output.startswith(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-    (first,) = wire().parse(output)
+    (first,) = Wire().parse(output)
     assert settings(first.payload) == {2: 0, 4: 1 << 20, 5: 64 << 10, 6: 16 << 10}

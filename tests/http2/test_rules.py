@@ -258,14 +258,14 @@ def test_the_connections_window_is_restored_after_a_stream_broke_a_rule(server: 
 
 @pytest.mark.parametrize("kind", [DATA, HEADERS, PING, WINDOW_UPDATE, GOAWAY, 0x42])
 @pytest.mark.parametrize("is_client", [False, True])
-def test_the_first_frame_has_to_be_settings(wire: Callable[..., Wire], kind: int, is_client: bool) -> None:
-    end = wire(client=is_client, ready=False)
+def test_the_first_frame_has_to_be_settings(kind: int, is_client: bool) -> None:
+    end = Wire(client=is_client, ready=False)
     end.give(b"" if is_client else end.PREFACE, end.frame(kind, END_HEADERS, 0, bytes(8)), end.settings())
     assert end.failure().code is PROTOCOL
 
 
-def test_an_acknowledgement_is_no_first_frame(wire: Callable[..., Wire]) -> None:
-    end = wire(client=True, ready=False)
+def test_an_acknowledgement_is_no_first_frame() -> None:
+    end = Wire(client=True, ready=False)
     end.give(end.settings(ack=True))
     assert end.failure().code is PROTOCOL
 
@@ -275,14 +275,14 @@ def test_an_acknowledgement_is_no_first_frame(wire: Callable[..., Wire]) -> None
     [b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc", b"PRI * HTTP/2.0\r\n\r\nSX", bytes(24), b"Q"],
     ids=["http1", "tls", "typo", "zeros", "letter"],
 )
-def test_an_invalid_preface_ends_the_connection(wire: Callable[..., Wire], data: bytes) -> None:
-    server = wire(ready=False)
+def test_an_invalid_preface_ends_the_connection(data: bytes) -> None:
+    server = Wire(ready=False)
     server.give(data)
     assert server.failure().code is PROTOCOL
 
 
-def test_http1_is_named(wire: Callable[..., Wire]) -> None:
-    client, server = wire(client=True, ready=False), wire(ready=False)
+def test_http1_is_named() -> None:
+    client, server = Wire(client=True, ready=False), Wire(ready=False)
     client.give(b"HTTP/1.1 505 HTTP Version Not Supported\r\n\r\n")
     assert "HTTP/1.1" in client.failure().reason
     server.give(b"POST / HTTP/1.1\r\n\r\n")
@@ -387,8 +387,8 @@ def test_a_goaway_does_not_take_back_what_an_earlier_one_said(server: Wire) -> N
     assert [int.from_bytes(got.payload[:4], "big") for got in server.written(GOAWAY)] == [LARGEST, 1, 1]
 
 
-def test_streams_over_the_limit_are_refused(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(max_concurrent_streams=1))
+def test_streams_over_the_limit_are_refused() -> None:
+    server = Wire(config=Http2Config(max_concurrent_streams=1))
     (first, *none) = server.give(server.headers(1), server.headers(3), server.data(3, b"x", end=True))
     assert isinstance(first, HeadersReceived)
     assert none == []
@@ -437,8 +437,8 @@ def whole(wire: Wire, stream_id: int, fields: tuple[tuple[str, str], ...], data:
     return wire.headers(stream_id, fields) + wire.data(stream_id, data, end=True)
 
 
-def test_whole_requests_obey_a_goaway_and_the_limit(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(max_concurrent_streams=4))
+def test_whole_requests_obey_a_goaway_and_the_limit() -> None:
+    server = Wire(config=Http2Config(max_concurrent_streams=4))
     for number in (1, 3, 5, 7):
         server.give(whole(server, number, server.REQUEST, b"x"))
     assert isinstance(server.events[-1], RequestReceived)
@@ -501,8 +501,8 @@ def test_padding_without_data_is_given_back(server: Wire) -> None:
 
 
 @pytest.mark.parametrize("is_client", [False, True])
-def test_frames_after_the_peers_own_reset_cost_only_their_stream(wire: Callable[..., Wire], is_client: bool) -> None:
-    end = wire(client=is_client)
+def test_frames_after_the_peers_own_reset_cost_only_their_stream(is_client: bool) -> None:
+    end = Wire(client=is_client)
     if is_client:
         end.open()
     end.give(end.headers(1, end.RESPONSE if is_client else end.REQUEST), end.reset(1))

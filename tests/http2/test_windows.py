@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -74,8 +72,8 @@ def upload(server: Wire, rounds: int) -> None:
         server.events.clear()
 
 
-def test_a_fast_peer_gets_larger_windows(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(stream_window=MIB, connection_window=4 * MIB, largest_window=4 * MIB))
+def test_a_fast_peer_gets_larger_windows() -> None:
+    server = Wire(config=Http2Config(stream_window=MIB, connection_window=4 * MIB, largest_window=4 * MIB))
     server.give(server.headers(1))
     upload(server, 8)
     sizes = [int.from_bytes(got.payload[2:6], "big") for got in server.written(SETTINGS) if got.payload]
@@ -86,19 +84,19 @@ def test_a_fast_peer_gets_larger_windows(wire: Callable[..., Wire]) -> None:
     assert not server.connection.has_failed
 
 
-def test_without_adaptive_windows_their_size_is_constant(wire: Callable[..., Wire]) -> None:
-    server = wire(config=Http2Config(adaptive_window=False))
+def test_without_adaptive_windows_their_size_is_constant() -> None:
+    server = Wire(config=Http2Config(adaptive_window=False))
     server.give(server.headers(1))
     upload(server, 4)
     assert not server.written(PING)
     assert open_streams(server.connection)[0].receive_window <= MIB
 
 
-def test_the_largest_window_of_all_can_be_reached(wire: Callable[..., Wire]) -> None:
+def test_the_largest_window_of_all_can_be_reached() -> None:
     """The connection's would be larger than the protocol knows."""
     largest = (1 << 31) - 1
     config = Http2Config(stream_window=1 << 30, connection_window=1 << 30, largest_window=largest)
-    server = wire(config=config)
+    server = Wire(config=config)
     server.give(server.headers(1))
     server.connection.widen_windows(largest)
     server.take()

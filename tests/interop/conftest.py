@@ -10,11 +10,9 @@ from __future__ import annotations
 import asyncio
 import base64
 import importlib
-import importlib.util
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -26,13 +24,7 @@ from grpclib.server import Server as GrpclibServer
 
 from orbit_lite.rpc import Channel, RpcError, Server
 from tests.interop.clients import Cancel, Client, Connected, Outcome, Watch
-
-if TYPE_CHECKING:
-    from tests.interop.js import peer as js
-else:  # the folders of tests are no packages
-    _spec = importlib.util.spec_from_file_location("orbit_test_js_peer", Path(__file__).parent / "js" / "peer.py")
-    js = importlib.util.module_from_spec(_spec)
-    _spec.loader.exec_module(js)
+from tests.interop.js import peer as js
 
 KINDS = {
     "Unary": Cardinality.UNARY_UNARY,

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:
-    from tests.interop.clients import Connected
+from tests.interop.clients import Connected
 
 pytestmark = pytest.mark.server
 

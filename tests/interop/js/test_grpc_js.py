@@ -6,13 +6,11 @@ The calls that all implementations share are in test_echo.py. Between the two en
 from __future__ import annotations
 
 import asyncio
-import importlib.util
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -36,13 +34,7 @@ from orbit_lite.services import (
     ServingStatus,
     reflection_services,
 )
-
-if TYPE_CHECKING:
-    from tests.interop.js import peer as js
-else:  # the folders of tests are no packages
-    _spec = importlib.util.spec_from_file_location("orbit_test_js_peer", Path(__file__).parent / "peer.py")
-    js = importlib.util.module_from_spec(_spec)
-    _spec.loader.exec_module(js)
+from tests.interop.js import peer as js
 
 pytestmark = [
     pytest.mark.server,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from itertools import pairwise
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -14,9 +13,6 @@ from orbit_lite.rpc.link.endings import ConnectionEnded, StreamReset
 from orbit_lite.rpc.wire.metadata import Headers
 from tests import needs
 from tests.rpc.pairs import REQUEST, MakePair, opened
-
-if TYPE_CHECKING:
-    pass
 
 HEAD: Headers = ((":status", "200"), ("content-type", "application/grpc"))
 TRAILERS: Headers = (("grpc-status", "0"),)

@@ -32,13 +32,11 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.link.burst import BURST
 from orbit_lite.telemetry.metrics import BATCH
 from tests import needs
-from tests.helpers.echo import PATH, Served, echo_once
+from tests.helpers.echo import PATH, Serve, echo_once
 from tests.helpers.waiting import until
 from tests.rpc.web.hosting import both_carriers
 
 pytestmark = pytest.mark.quick
-
-Serve = Callable[..., Awaitable["Served"]]
 
 
 @both_carriers

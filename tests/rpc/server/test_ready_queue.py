@@ -104,6 +104,10 @@ class Shop(AsyncExitStack):
         await until(lambda: self.server.queue.quota.ready_queue is not None, every=0.01, within=300)
         await asyncio.sleep(ROUND)
 
+    async def start_overloaded(self, kind=rpc.Server, **settings):
+        await self.start(kind, **settings)
+        await self.overload()
+
     def end_load(self):
         for task in self.load:
             task.cancel()
@@ -164,8 +168,7 @@ def _either_transport(request, shop):
 
 @pytest.mark.parametrize("kind", [rpc.Server, rpc.AsgiServer])
 async def test_a_quiet_connection_is_served_at_once_and_a_busy_one_waits(shop, kind):
-    await shop.start(kind)
-    await shop.overload()
+    await shop.start_overloaded(kind)
     channel = await shop.connect()
     assert await seconds_for(call(channel, 0, path=LOOK)) < 1
     assert await seconds_for(call(channel, 0.05)) < 1
@@ -174,16 +177,14 @@ async def test_a_quiet_connection_is_served_at_once_and_a_busy_one_waits(shop, k
 
 
 async def test_critical_calls_do_not_wait_after_a_long_visit(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     for _ in range(2):
         assert await seconds_for(call(channel, 0.05, metadata={"orbit-critical": "1"})) < 1
 
 
 async def test_a_handler_begins_in_the_context_of_its_own_listener(shop, reserve_port):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     shop.port = reserve_port()
     listener.set("second")
     await shop.server.start(HOST, shop.port)
@@ -191,8 +192,7 @@ async def test_a_handler_begins_in_the_context_of_its_own_listener(shop, reserve
 
 
 async def test_the_ready_queue_ends_with_the_overload(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     waiting = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(9))))
     shop.end_load()
@@ -222,8 +222,7 @@ async def test_the_share_of_the_ready_queue_does_not_depend_on_other_work(shop, 
 
 @pytest.mark.usefixtures("_either_transport")
 async def test_calls_that_are_cancelled_in_the_queue_do_not_run_and_leave_their_place_to_the_next(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     for _ in range(3):
         (await queued(call(channel, 0.05, "cancelled"))).cancel()
@@ -232,8 +231,7 @@ async def test_calls_that_are_cancelled_in_the_queue_do_not_run_and_leave_their_
 
 
 async def test_cancelled_calls_get_no_call_refused_for_the_limit_of_streams(shop):
-    await shop.start(max_concurrent_streams=3)
-    await shop.overload()
+    await shop.start_overloaded(max_concurrent_streams=3)
     channel = await shop.busy_channel()
     for _ in range(3):
         (await queued(call(channel, 0.05))).cancel()
@@ -252,8 +250,7 @@ def break_protocol(writer):
 
 @pytest.mark.parametrize("end", [asyncio.StreamWriter.write_eof, reset, break_protocol])
 async def test_the_call_of_a_connection_that_ends_in_the_queue_does_not_run(shop, end):
-    await shop.start(http2=Http2Config(settings_timeout=600))
-    await shop.overload()
+    await shop.start_overloaded(http2=Http2Config(settings_timeout=600))
     _, writer = await send_raw_call(shop)
     await asyncio.sleep(1)
     end(writer)
@@ -267,8 +264,7 @@ async def test_the_call_of_a_connection_that_ends_in_the_queue_does_not_run(shop
 
 @pytest.mark.usefixtures("_either_transport")
 async def test_the_calls_of_a_connection_begin_in_their_order(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     names = [f"call-{number:02}" for number in range(60)]
     options = [{"timeout": 3000}, {"timeout": 300}, {"metadata": {"orbit-critical": "1"}}] * 20
@@ -278,8 +274,7 @@ async def test_the_calls_of_a_connection_begin_in_their_order(shop):
 
 @pytest.mark.usefixtures("_either_transport")
 async def test_the_requests_of_a_waiting_connection_stay_with_their_sender(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     others = set(shop.server._connections.open)
     channel = await shop.busy_channel()
     (connection,) = shop.server._connections.open - others
@@ -293,8 +288,7 @@ async def test_the_requests_of_a_waiting_connection_stay_with_their_sender(shop)
 
 
 async def test_a_connection_with_one_waiting_call_is_read_only_up_to_64_kb(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     others = set(shop.server._connections.open)
     channel = await shop.busy_channel()
     (connection,) = shop.server._connections.open - others
@@ -317,8 +311,7 @@ class Raw(CodecBase):
 
 
 async def test_a_burst_of_grpclib_does_not_reach_the_limit_of_streams(shop):
-    await shop.start(max_concurrent_streams=8)
-    await shop.overload()
+    await shop.start_overloaded(max_concurrent_streams=8)
     async with grpclib.client.Channel(HOST, shop.port, codec=Raw()) as channel:
         work = grpclib.client.UnaryUnaryMethod(channel, WORK, bytes, bytes)
         await asyncio.gather(*(work(b"0 burst") for _ in range(40)))
@@ -339,8 +332,7 @@ async def is_shed(awaitable):
 @pytest.mark.parametrize("is_new", [False, True], ids=["kept", "new"])
 @pytest.mark.parametrize(("calls", "part", "shed"), [(1, 0.4, False), (1, 0.6, True), (2, 0.2, False), (2, 0.35, True)])
 async def test_a_lone_call_may_wait_half_of_its_timeout_and_others_a_quarter(shop, is_new, calls, part, shed):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await (shop.connect() if is_new else shop.busy_channel())
     outcomes = await asyncio.gather(*(is_shed(call(channel, 0, timeout=ROUND / part)) for _ in range(calls)))
     assert outcomes == [shed] * calls
@@ -369,8 +361,7 @@ async def test_handlers_that_compute_between_their_queries_finish_under_twice_th
 
 
 async def test_each_waiting_call_counts_its_wait_from_its_own_arrival(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     early = await queued(is_shed(call(channel, 0, timeout=3 * ROUND)))
     await asyncio.sleep(ROUND / 2 - 1)
@@ -391,8 +382,7 @@ async def test_clients_that_replace_their_waiting_connections_get_no_call_shed(s
 
 
 async def test_the_wait_for_a_first_visit_does_not_count_against_the_calls_behind_it(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     await asyncio.gather(*(call(channel, 0.05, timeout=4 * 1.5 * ROUND) for _ in range(4)))
 
@@ -407,8 +397,7 @@ async def test_the_wait_for_a_first_visit_does_not_count_against_the_calls_behin
     ids=["receive_timeout", "keep_alive"],
 )
 async def test_a_large_request_is_not_timed_out_while_the_server_does_not_read(shop, settings):
-    await shop.start(**settings)
-    await shop.overload()
+    await shop.start_overloaded(**settings)
     channel = await shop.busy_channel()
     await asyncio.gather(*(call(channel, 0.05, size=size) for size in [100] * 7 + [400_000] + [100] * 4))
     assert not any(task.done() for task in shop.load)
@@ -416,8 +405,7 @@ async def test_a_large_request_is_not_timed_out_while_the_server_does_not_read(s
 
 @pytest.mark.parametrize("limit", ["settings_timeout", "frame_timeout"])
 async def test_a_limit_of_http2_runs_only_while_the_server_reads(shop, limit):
-    await shop.start(handshake_timeout=1, http2=Http2Config(**{"settings_timeout": 600, limit: 2}))
-    await shop.overload()
+    await shop.start_overloaded(handshake_timeout=1, http2=Http2Config(**{"settings_timeout": 600, limit: 2}))
     reader, writer = await send_raw_call(shop)
     writer.write(PingFrame().serialize()[:-1])
     async with asyncio.timeout(ROUND + 10):
@@ -425,8 +413,7 @@ async def test_a_limit_of_http2_runs_only_while_the_server_reads(shop, limit):
 
 
 async def test_a_stalled_request_times_out_when_the_server_reads_again(shop):
-    await shop.start(receive_timeout=2)
-    await shop.overload()
+    await shop.start_overloaded(receive_timeout=2)
     channel = await shop.busy_channel()
     with pytest.raises(OrbitError, match="receive_timeout"):  # noqa: PT012
         async with channel.request(WORK, Cardinality.STREAM_UNARY, bytes, bytes, timeout=60) as stalled:
@@ -435,8 +422,7 @@ async def test_a_stalled_request_times_out_when_the_server_reads_again(shop):
 
 
 async def test_a_download_does_not_count_as_stalled_while_the_server_does_not_read(shop):
-    await shop.start(stall_timeout=2)
-    await shop.overload()
+    await shop.start_overloaded(stall_timeout=2)
     channel = await shop.busy_channel()
     async with channel.request(DOWNLOAD, Cardinality.UNARY_STREAM, bytes, bytes, timeout=3000) as download:
         await download.send_message(b"", end=True)
@@ -449,8 +435,7 @@ async def test_a_download_does_not_count_as_stalled_while_the_server_does_not_re
 
 
 async def test_a_full_server_does_not_take_a_waiting_connection_for_idle(shop):
-    await shop.start(max_connections=21)
-    await shop.overload()
+    await shop.start_overloaded(max_connections=21)
     waiting = await queued(call(await shop.busy_channel(), 0.05))
     connections = set(shop.server._connections.open)
     _, writer = await asyncio.open_connection(HOST, shop.port)
@@ -460,8 +445,7 @@ async def test_a_full_server_does_not_take_a_waiting_connection_for_idle(shop):
 
 
 async def test_a_retired_connection_finishes_its_waiting_call_and_is_then_closed(shop):
-    await shop.start(http2=Http2Config(settings_timeout=600))
-    await shop.overload()
+    await shop.start_overloaded(http2=Http2Config(settings_timeout=600))
     others = set(shop.server._connections.open)
     reader, _ = await send_raw_call(shop)
     await until(
@@ -480,8 +464,7 @@ async def test_a_retired_connection_finishes_its_waiting_call_and_is_then_closed
 
 @pytest.mark.usefixtures("_either_transport")
 async def test_a_client_that_leaves_the_ready_queue_frees_its_connection(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     waiting = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(5)), return_exceptions=True))
     channel.close()
@@ -492,8 +475,7 @@ async def test_a_client_that_leaves_the_ready_queue_frees_its_connection(shop):
 
 @pytest.mark.usefixtures("_either_transport")
 async def test_a_drain_finishes_the_calls_that_wait_in_the_queue_or_behind_it(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     read = await queued(asyncio.gather(*(call(channel, 0.05) for _ in range(3))))
     unread = await queued(call(channel, 0.05))
@@ -505,8 +487,7 @@ async def test_a_drain_finishes_the_calls_that_wait_in_the_queue_or_behind_it(sh
 
 @pytest.mark.parametrize("grace", [None, 0, 2])
 async def test_a_server_that_stops_sooner_tells_the_waiting_calls_that_they_have_not_run(shop, grace):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     channel = await shop.busy_channel()
     calls = (call(channel, 0.05, "late") for _ in range(3))
     waiting = await queued(asyncio.gather(*calls, return_exceptions=True))
@@ -528,14 +509,12 @@ async def call_through_proxy(shop, timeout):
 
 
 async def test_a_proxy_that_dials_for_each_call_gets_no_call_shed_for_its_wait_in_the_queue(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     assert all(await asyncio.gather(*[call_through_proxy(shop, 3 * ROUND) for _ in range(10)]))
 
 
 async def test_a_call_that_expires_in_the_queue_gets_no_call_with_a_longer_timeout_shed(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     timeouts = [ROUND / 10, *[3 * ROUND] * 10]
     hasty, *patient = await asyncio.gather(*[call_through_proxy(shop, timeout) for timeout in timeouts])
     assert not hasty
@@ -544,8 +523,7 @@ async def test_a_call_that_expires_in_the_queue_gets_no_call_with_a_longer_timeo
 
 @pytest.mark.slow
 async def test_a_lasting_overload_through_such_a_proxy_is_shed_before_its_calls_expire(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     shop.end_load()
     calls = []
     began = time.monotonic()
@@ -559,8 +537,7 @@ async def test_a_lasting_overload_through_such_a_proxy_is_shed_before_its_calls_
 
 @pytest.mark.slow
 async def test_the_shedding_of_a_batch_job_behind_such_a_proxy_ends_after_a_burst(shop):
-    await shop.start()
-    await shop.overload()
+    await shop.start_overloaded()
     shop.end_load()
     timeout = 3 * ROUND
     answered = []

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -45,16 +44,14 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.rpc.wire.zstd import HAS_ZSTD
 from tests import needs
-from tests.helpers.echo import PATH, Served, Service, echo_once, hang
+from tests.helpers.echo import PATH, Serve, Served, Service, echo_once, hang
 from tests.helpers.frames import MESSAGE
-from tests.helpers.raw_peer import RawPeer
+from tests.helpers.raw_peer import RawClient
 from tests.helpers.waiting import until
 from tests.rpc.web.hosting import both_carriers
 
 pytestmark = [pytest.mark.quick, pytest.mark.repeated(by="variants"), pytest.mark.repeated(by="pythons")]
 
-Serve = Callable[..., Awaitable["Served"]]
-RawClient = Callable[..., Awaitable["RawPeer"]]
 
 REQUEST = [
     (":method", "POST"),
@@ -149,8 +146,7 @@ async def test_a_handler_knows_its_call(serve: Serve) -> None:
 
 
 @both_carriers
-async def test_a_large_message_passes_both_ways(serve: Serve) -> None:
-    served = await serve(echo_once)
+async def test_a_large_message_passes_both_ways(served: Served) -> None:
     text = "x" * (5 << 20)
     assert await served.unary(text) == text
 
@@ -241,9 +237,8 @@ async def test_a_refused_call_is_answered_with_trailers_only_and_a_content_type(
     ],
 )
 async def test_a_malformed_request_resets_its_stream_and_nothing_else(
-    serve: Serve, raw_client: RawClient, headers: list[tuple[str, str]]
+    served: Served, raw_client: RawClient, headers: list[tuple[str, str]]
 ) -> None:
-    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, headers)
     assert (await peer.next(RstStreamFrame, 1)).error_code == 1
@@ -266,9 +261,8 @@ async def test_a_malformed_request_resets_its_stream_and_nothing_else(
     ],
 )
 async def test_a_broken_unary_request_is_answered_with_its_error(
-    serve: Serve, raw_client: RawClient, body: bytes, status: str, text: str
+    served: Served, raw_client: RawClient, body: bytes, status: str, text: str
 ) -> None:
-    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     peer.data(1, body, end=True)
@@ -312,8 +306,7 @@ async def test_small_messages_in_a_loop_let_others_run(serve: Serve) -> None:
         await call.cancel()
 
 
-async def test_an_oversized_message_is_refused_before_it_is_sent(serve: Serve, raw_client: RawClient) -> None:
-    served = await serve(echo_once)
+async def test_an_oversized_message_is_refused_before_it_is_sent(served: Served, raw_client: RawClient) -> None:
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     peer.data(1, b"\0\xff\xff\xff\xff")  # and nothing more
@@ -321,8 +314,7 @@ async def test_an_oversized_message_is_refused_before_it_is_sent(serve: Serve, r
     assert (await peer.next(RstStreamFrame, 1)).error_code == 0
 
 
-async def test_a_message_split_byte_by_byte_is_one_message(serve: Serve, raw_client: RawClient) -> None:
-    served = await serve(echo_once)
+async def test_a_message_split_byte_by_byte_is_one_message(served: Served, raw_client: RawClient) -> None:
     peer = await raw_client(served.server)
     peer.headers(1, REQUEST)
     for byte in MESSAGE:
@@ -662,8 +654,7 @@ async def test_a_drain_lets_calls_finish_and_refuses_new_ones(serve: Serve, raw_
     assert (await peer.next(GoAwayFrame)).last_stream_id == 3
 
 
-async def test_a_call_refused_by_a_drain_is_known_not_to_have_run(serve: Serve) -> None:
-    served = await serve(echo_once)
+async def test_a_call_refused_by_a_drain_is_known_not_to_have_run(served: Served) -> None:
     await served.unary()
     served.server._gate.drain()
     with pytest.raises(Unavailable, match="draining") as caught:
@@ -672,8 +663,7 @@ async def test_a_call_refused_by_a_drain_is_known_not_to_have_run(serve: Serve) 
     assert caught.value.executed is Executed.NO
 
 
-async def test_a_drain_closes_its_listeners_before_it_sends_goaway(serve: Serve, monkeypatch) -> None:
-    served = await serve(echo_once)
+async def test_a_drain_closes_its_listeners_before_it_sends_goaway(served: Served, monkeypatch) -> None:
     await served.unary()
     listening = []
     monkeypatch.setattr(
@@ -684,8 +674,7 @@ async def test_a_drain_closes_its_listeners_before_it_sends_goaway(serve: Serve,
 
 
 @pytest.mark.parametrize("agent", ["grpc-go/1.70.0", "shop grpc-java-netty/1.70.0", "grpc-python/1.70.0 grpc-c/45.0.0"])
-async def test_a_drain_refuses_so_that_grpcs_libraries_send_the_call_again(serve: Serve, raw_client, agent) -> None:
-    served = await serve(echo_once)
+async def test_a_drain_refuses_so_that_grpcs_libraries_send_the_call_again(served: Served, raw_client, agent) -> None:
     peer = await raw_client(served.server)
     served.server._gate.drain()
     head = [(":method", "POST"), (":scheme", "http"), (":path", "/test.Echo/Call")]
@@ -718,8 +707,7 @@ async def test_a_client_that_connects_while_the_server_closes_is_told() -> None:
     assert server.connections == 0
 
 
-async def test_a_drain_without_calls_is_done_at_once(serve: Serve) -> None:
-    served = await serve(echo_once)
+async def test_a_drain_without_calls_is_done_at_once(served: Served) -> None:
     result = await served.server.drain(60.0)
     assert (result.finished, result.cancelled) == (0, 0)
 
@@ -766,8 +754,7 @@ async def test_a_peer_that_reads_nothing_cannot_hold_the_server_open(serve: Serv
     assert served.server.connections == 0
 
 
-async def test_serving_for_ever_ends_with_close(serve: Serve) -> None:
-    served = await serve(echo_once)
+async def test_serving_for_ever_ends_with_close(served: Served) -> None:
     serving = asyncio.create_task(served.server.serve_forever())
     await alive(served)
     assert not serving.done()
@@ -775,8 +762,7 @@ async def test_serving_for_ever_ends_with_close(serve: Serve) -> None:
     await serving
 
 
-async def test_cancelling_serve_forever_closes_the_server(serve: Serve) -> None:
-    served = await serve(echo_once)
+async def test_cancelling_serve_forever_closes_the_server(served: Served) -> None:
     serving = asyncio.create_task(served.server.serve_forever())
     await alive(served)
     serving.cancel()
@@ -808,8 +794,7 @@ async def test_a_server_listens_on_several_addresses(serve: Serve, tmp_path: Pat
         await served.server.start("127.0.0.1", 0)
 
 
-async def test_an_unavailable_address_is_named(serve: Serve, tmp_path: Path) -> None:
-    served = await serve(echo_once)
+async def test_an_unavailable_address_is_named(served: Served, tmp_path: Path) -> None:
     with pytest.raises(IoError, match=f"cannot listen on 127.0.0.1:{served.server.port}: "):
         await served.server.start("127.0.0.1", served.server.port)
     with pytest.raises(IoError, match=r"cannot listen on .*nowhere"):
@@ -879,10 +864,9 @@ async def test_the_context_in_which_a_server_was_started_does_not_bind_its_handl
 
 
 async def test_a_request_that_is_reset_before_its_refusal_leaves_the_connection_alone(
-    serve: Serve, raw_client: RawClient
+    served: Served, raw_client: RawClient
 ) -> None:
     """Both frames come in the same read; other calls are on the connection."""
-    served = await serve(echo_once)
     peer = await raw_client(served.server)
     peer.headers(1, changed(":path", "/test.Echo/Nothing"))
     peer.reset(1, 8)
@@ -891,9 +875,8 @@ async def test_a_request_that_is_reset_before_its_refusal_leaves_the_connection_
     assert served.server.connections == 1
 
 
-async def test_trailers_of_a_request_that_was_refused_are_no_request(serve: Serve, raw_client: RawClient) -> None:
+async def test_trailers_of_a_request_that_was_refused_are_no_request(served: Served, raw_client: RawClient) -> None:
     """They arrive in the same read, when the stream has no owner any more."""
-    served = await serve(echo_once)
     peer = await raw_client(served.server)
     for stream_id in range(1, 9, 2):  # repeated, so that the blocks are remembered too
         peer.headers(stream_id, changed(":path", "/test.Echo/Nothing"))

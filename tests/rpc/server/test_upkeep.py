@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -12,12 +11,10 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, TransportConfig
 from orbit_lite.rpc.server.upkeep import Upkeep, affordable_connections
-from tests.helpers.echo import PATH, Served, echo_once
+from tests.helpers.echo import PATH, Serve, Served, echo_once
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.same_everywhere
-
-Serve = Callable[..., Awaitable["Served"]]
 
 
 @dataclass

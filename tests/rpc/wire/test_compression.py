@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import struct
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import pytest
@@ -17,11 +16,8 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import Channel, Internal, ResourceExhausted, ServerConfig, TransportConfig
 from orbit_lite.rpc.wire.compression import accepts, compress, decompress
 from relay import Relay
-from tests.helpers.echo import Served, echo_once
-from tests.helpers.raw_peer import RawPeer
-
-Serve = Callable[..., Awaitable["Served"]]
-RawClient = Callable[..., Awaitable["RawPeer"]]
+from tests.helpers.echo import Serve, echo_once
+from tests.helpers.raw_peer import RawClient
 
 MIB = 1 << 20
 TEXT = "compress me, " * 1000
