@@ -76,13 +76,13 @@ class Edit:
 _Revise: TypeAlias = Callable[[], Awaitable[Sequence[Edit]]]
 
 
-@dataclass(slots=True)
 def deletion_of(part: Change) -> Edit:
     """Return the edit that deletes an actor. Of a type's layouts, it keeps what a rollback needs."""
     is_layouts = part.actor.addressable_type == LAYOUTS
     return Edit(part.actor, without_latest(part.state) if is_layouts else None, is_whole=True)
 
 
+@dataclass(slots=True)
 class Session:
     """One command of an operator, which may consist of several commits.
 
