@@ -4,22 +4,21 @@ tests/release/test_changed_schemas.py tries each change in each place, on the da
 """
 
 import asyncio
-import json
 from dataclasses import dataclass, make_dataclass
 
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
 from orbit_lite.actors.calls.parameters import bind
-from orbit_lite.actors.state import StateCodec, state_type
+from orbit_lite.actors.state import StateCodec
 from orbit_lite.actors.values.changes.stamps import DATACLASS_STRUCT, on_doubt, word_for
 from orbit_lite.actors.values.forms import form_of
 from orbit_lite.actors.values.methods import Method
-from orbit_lite.actors.values.record import with_stamp
 from orbit_lite.actors.workflows.replay.defaults import defaults_of, load_defaults
 from orbit_lite.codec.generated import NullableMessage, field, message
 from orbit_lite.codec.well_known import Any, Struct
 from orbit_lite.errors import SerializationError
+from tests.actors.saved_states import record_of, states_of
 
 
 @message("changed.Refund")
@@ -56,12 +55,8 @@ def doubts():
     on_doubt.reset(token)
 
 
-def states_of(cls, *upgrades):
-    return state_type(make_dataclass("Holder", [("state", cls)], init=False), upgrades)
-
-
 def as_state(cls, saved, stamp="json"):
-    return states_of(cls).load(with_stamp(json.dumps(saved, separators=(",", ":")).encode(), stamp))
+    return states_of(cls).load(record_of(saved, stamp))
 
 
 def as_work(cls, saved, stamp="json"):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
@@ -11,7 +11,8 @@ import pytest
 
 from orbit_lite.actors import ActorContext, ActorSystem, actor
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError, Status
-from orbit_lite.model import AddressableReference, Int32Key, Json, KeyKind, NodeId
+from orbit_lite.model import AddressableReference, Int32Key, KeyKind, NodeId
+from tests.actors.recorders import RecordingCaller
 
 if TYPE_CHECKING:
     from pathlib import Undefined  # type: ignore[attr-defined]
@@ -125,20 +126,6 @@ def test_callers_see_only_the_methods(shop: Shop) -> None:
     assert shop.add.__doc__ == Shop.add.__doc__
 
 
-class Recorder:
-    def __init__(self) -> None:
-        self.calls: list[tuple[AddressableReference, str, Sequence[Json], float | None]] = []
-
-    async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> Json:
-        self.calls.append((reference, method, args, timeout))
-        return "x"
-
-    def stream(self, *_: Any, **__: Any) -> AsyncGenerator[Json, None]:
-        raise NotImplementedError
-
-
 @actor("Numbered", key=KeyKind.INT32)
 class Numbered:
     async def get(self, name: str) -> Decimal:
@@ -150,9 +137,9 @@ def context(caller: Any) -> ActorContext:
 
 
 async def test_calls_have_the_time_limit_and_the_key_of_their_actor() -> None:
-    caller = Recorder()
+    caller = RecordingCaller()
     numbered = context(caller).actor(Numbered, 5, timeout=1.5)
-    with pytest.raises(SerializationError, match="the result must be Decimal, not the text 'x'") as raised:
+    with pytest.raises(SerializationError, match="the result must be Decimal, not the text 'result'") as raised:
         await numbered.get("a")
     assert raised.value.executed is Executed.YES
     assert caller.calls == [(AddressableReference("Numbered", Int32Key(5)), "get", ("a",), 1.5)]
@@ -161,7 +148,7 @@ async def test_calls_have_the_time_limit_and_the_key_of_their_actor() -> None:
 
 
 def test_proxies_are_equal_when_they_lead_to_the_same_actor_the_same_way() -> None:
-    here, there = context(Recorder()), context(Recorder())
+    here, there = context(RecordingCaller()), context(RecordingCaller())
     assert here.actor(Numbered, 5) == here.actor(Numbered, 5)
     assert len({here.actor(Numbered, 5), here.actor(Numbered, 5)}) == 1
     assert here.actor(Numbered, 5) != there.actor(Numbered, 5)
@@ -176,8 +163,8 @@ class Hidden:
 
 def test_a_class_that_cannot_be_called_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="int is not an actor: decorate it"):
-        context(Recorder()).actor(int, 5)
+        context(RecordingCaller()).actor(int, 5)
     with pytest.raises(
         ConfigurationError, match=r"actor Hidden: get: name 'Undefined' is not defined; its annotations"
     ):
-        context(Recorder()).actor(Hidden, 5)
+        context(RecordingCaller()).actor(Hidden, 5)

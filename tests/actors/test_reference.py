@@ -1,61 +1,26 @@
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from typing import TypeVar
-
 import pytest
 
 from orbit_lite.actors import ActorContext, ActorRef
-from orbit_lite.model import AddressableReference, Int64Key, Json, NodeId, NoKey, Outcome
+from orbit_lite.model import AddressableReference, Int64Key, NodeId, NoKey, Outcome
+from tests.actors.recorders import RecordingCaller
 
 pytestmark = pytest.mark.pypy
-
-_Result = TypeVar("_Result")
-
-
-class Recorder:
-    def __init__(self) -> None:
-        self.calls: list[tuple[AddressableReference, str, Sequence[Json], float | None]] = []
-        self.transactions: list[tuple[str | None, float | None]] = []
-
-    async def invoke(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> Json:
-        self.calls.append((reference, method, args, timeout))
-        return "result"
-
-    async def stream(
-        self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
-    ) -> AsyncGenerator[Json, None]:
-        yield await self.invoke(reference, method, args, timeout=timeout)
-
-    async def run_transaction(
-        self,
-        function: Callable[..., Awaitable[_Result]],
-        args: Sequence[object],
-        *,
-        id: str | None = None,
-        timeout: float | None = None,
-    ) -> _Result:
-        self.transactions.append((id, timeout))
-        return await function(*args)
-
-    async def outcome(self, id: str) -> Outcome:
-        return Outcome(is_committed=(id, None) in self.transactions)
 
 
 ALICE = AddressableReference.of("Account", "alice")
 
 
 async def test_a_reference_hands_its_calls_to_its_caller() -> None:
-    caller = Recorder()
+    caller = RecordingCaller()
     assert await ActorRef(caller, ALICE).invoke("debit", 5, "note", timeout=1.5) == "result"
     assert [value async for value in ActorRef(caller, ALICE).stream("history", 2)] == ["result"]
     assert caller.calls == [(ALICE, "debit", (5, "note"), 1.5), (ALICE, "history", (2,), None)]
 
 
 def test_references_are_equal_when_they_lead_to_the_same_actor_the_same_way() -> None:
-    here, there = Recorder(), Recorder()
+    here, there = RecordingCaller(), RecordingCaller()
     assert ActorRef(here, ALICE) == ActorRef(here, ALICE)
     assert len({ActorRef(here, ALICE), ActorRef(here, ALICE)}) == 1
     assert ActorRef(here, ALICE) != ActorRef(there, ALICE)
@@ -64,11 +29,11 @@ def test_references_are_equal_when_they_lead_to_the_same_actor_the_same_way() ->
 
 
 def test_a_reference_shows_its_actor_on_one_line() -> None:
-    assert repr(ActorRef(Recorder(), AddressableReference.of("Account", "a\nb"))) == r"<ActorRef Account:a\nb>"
+    assert repr(ActorRef(RecordingCaller(), AddressableReference.of("Account", "a\nb"))) == r"<ActorRef Account:a\nb>"
 
 
 async def test_a_context_knows_its_actor_and_reaches_others() -> None:
-    caller = Recorder()
+    caller = RecordingCaller()
     retired: list[bool] = []
     context = ActorContext(ALICE, NodeId("node-1"), caller, lambda: retired.append(True))
     assert context.key.value == "alice"
@@ -81,7 +46,7 @@ async def test_a_context_knows_its_actor_and_reaches_others() -> None:
 
 
 async def test_a_context_hands_transactions_to_its_caller() -> None:
-    context = ActorContext(ALICE, NodeId("node-1"), Recorder(), lambda: None)
+    context = ActorContext(ALICE, NodeId("node-1"), RecordingCaller(), lambda: None)
 
     async def double(number: int) -> int:
         return 2 * number

@@ -13,16 +13,16 @@ from orbit_lite import DurableDict, OrbitNode, actor
 from orbit_lite.actors.admin.checking import Check
 from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.collections.discovery import declare_collections
-from orbit_lite.actors.state import StateCodec, state_type
+from orbit_lite.actors.state import StateCodec
 from orbit_lite.actors.values.changes.stamps import BLANK, on_doubt, word_for
 from orbit_lite.actors.values.forms import form_of
-from orbit_lite.actors.values.record import with_stamp
 from orbit_lite.actors.workflows.replay.identity.data import data_digests
 from orbit_lite.codec.generated import Message, NullableMessage, field, message
 from orbit_lite.codec.well_known import Any, FieldMask, Struct
 from orbit_lite.errors import ClusterError, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change
+from tests.actors.saved_states import record_of, states_of
 
 
 @message("saved.Line")
@@ -76,14 +76,6 @@ NEWER_ORDER = {
     "coupon": "y",
 }
 ORDER = Order([TEA], {7: TEA}, Any.pack(Order([TEA])))
-
-
-def states_of(cls, *upgrades):
-    return state_type(make_dataclass("Holder", [("state", cls)], init=False), upgrades)
-
-
-def record_of(fields, stamp=""):
-    return with_stamp(json.dumps(fields, separators=(",", ":")).encode(), stamp)
 
 
 def saved_value(**kind):

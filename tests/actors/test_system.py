@@ -41,6 +41,7 @@ from orbit_lite.model import (
     NodeId,
 )
 from orbit_lite.telemetry.metrics import OTHER_METHOD
+from tests.actors.recorders import RecordingInvoker
 from tests.helpers.bank import Account
 from tests.helpers.waiting import settle
 
@@ -57,19 +58,6 @@ class Hosts:
 
     def __init__(self, *nodes: NodeId) -> None:
         self.nodes: tuple[NodeId, ...] = nodes
-
-
-class Recorder:
-    """The way to other nodes: remembers what was sent there."""
-
-    def __init__(self) -> None:
-        self.sent: list[tuple[NodeId, InvocationRequest, int, float | None]] = []
-
-    async def invoke(
-        self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
-    ) -> JsonText:
-        self.sent.append((node_id, request, attempts, timeout))
-        return '"from there"'
 
 
 @actor("Counter")
@@ -105,10 +93,6 @@ class Counter:
     async def wait(self) -> Json:
         await self.go.wait()
         return "waited"
-
-    async def release(self) -> Json:
-        self.go.set()
-        return None
 
     async def ask(self, addressable_type: str, key: str, method: str) -> Json:
         return await self.context.actor(addressable_type, key).invoke(method)  # type: ignore[no-any-return]
@@ -230,7 +214,7 @@ async def test_an_integer_key_of_another_width_means_the_same_actor(host: Host) 
 
 
 async def test_a_call_for_an_actor_elsewhere_is_sent_there(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(hosts=Hosts(OTHER), invoker=there)
     assert await system.ref("Remote", "a").invoke("get", 1, timeout=5.0) == "from there"
     [(node, sent, attempts, timeout)] = there.sent
@@ -242,14 +226,14 @@ async def test_a_call_for_an_actor_elsewhere_is_sent_there(host: Host) -> None:
 
 
 async def test_arguments_can_be_sent_bare(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(hosts=Hosts(OTHER), invoker=there, config=ActorConfig(wrap_arguments=False))
     await system.ref("Remote", "a").invoke("get", 1)
     assert there.sent[0][1].arguments == "[1]"
 
 
 async def test_a_call_without_a_time_limit_has_the_nodes(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(hosts=Hosts(OTHER), invoker=there, config=ActorConfig(invocation_timeout=7.0))
     await system.ref("Remote", "a").invoke("get", 1)
     await system.handle(request(addressable_type="Remote"), source=SOURCE)
@@ -257,7 +241,7 @@ async def test_a_call_without_a_time_limit_has_the_nodes(host: Host) -> None:
 
 
 async def test_a_peers_call_for_an_actor_elsewhere_is_passed_on_as_it_is(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(Counter, hosts=Hosts(OTHER), invoker=there)
     assert await system.handle(request("[ 1 ]"), source=SOURCE, attempts=1) == '"from there"'
     [(node, sent, attempts, _)] = there.sent
@@ -266,7 +250,7 @@ async def test_a_peers_call_for_an_actor_elsewhere_is_passed_on_as_it_is(host: H
 
 async def test_each_call_is_counted_where_its_actor_is(host: Host) -> None:
     """Whoever adds up the numbers of all nodes gets the right sum."""
-    here, between = host(Counter), host(hosts=Hosts(OTHER), invoker=Recorder())
+    here, between = host(Counter), host(hosts=Hosts(OTHER), invoker=RecordingInvoker())
     await here.ref("Counter", "a").invoke("add", 1)
     await here.handle(request("[1]"), source=SOURCE)
     await between.ref("Counter", "a").invoke("add", 1)
@@ -275,7 +259,7 @@ async def test_each_call_is_counted_where_its_actor_is(host: Host) -> None:
 
 
 async def test_calls_that_reach_no_node_are_counted_but_not_under_invented_names(host: Host) -> None:
-    class Lost(Recorder):
+    class Lost(RecordingInvoker):
         async def invoke(self, node_id: NodeId, request: InvocationRequest, **options: Any) -> JsonText:
             raise ConnectError("nobody answers")
 
@@ -300,7 +284,7 @@ async def test_new_calls_wait_until_they_are_let_in(host: Host) -> None:
 
 
 async def test_a_call_that_was_passed_on_too_often_is_not_found(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(Counter, hosts=Hosts(OTHER), invoker=there)
     with pytest.raises(AddressableNotFound) as raised:
         await system.handle(request(), source=SOURCE, attempts=3)
@@ -343,7 +327,7 @@ async def test_two_nodes_that_each_think_the_other_hosts_an_actor_give_up(
     ],
 )
 async def test_a_call_that_another_node_did_not_take_is_tried_again(host: Host, error: OrbitError, times: int) -> None:
-    class Leaving(Recorder):
+    class Leaving(RecordingInvoker):
         async def invoke(self, *args: Any, **options: Any) -> JsonText:
             result = await super().invoke(*args, **options)
             if len(self.sent) < 3:
@@ -361,7 +345,7 @@ async def test_a_call_that_another_node_did_not_take_is_tried_again(host: Host, 
 
 
 async def test_a_call_of_an_actor_that_keeps_state_waits_for_its_new_home(host: Host) -> None:
-    class Dead(Recorder):
+    class Dead(RecordingInvoker):
         async def invoke(self, *args: Any, **options: Any) -> JsonText:
             result = await super().invoke(*args, **options)
             if asyncio.get_running_loop().time() < new_home_at:
@@ -372,7 +356,7 @@ async def test_a_call_of_an_actor_that_keeps_state_waits_for_its_new_home(host: 
     assert await host(Account, hosts=Hosts(OTHER), invoker=Dead()).ref("Account", "a").invoke("get") == "from there"
 
 
-class Unreliable(Recorder):
+class Unreliable(RecordingInvoker):
     """The first call may have run; the next ones raise `then`."""
 
     def __init__(self, then: OrbitError) -> None:
@@ -401,7 +385,7 @@ async def test_a_call_of_an_actor_without_state_is_not_repeated_if_it_may_have_r
 
 
 async def test_an_explicit_place_is_used(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(Counter, invoker=there, placement=Placement({"Counter:a": THIRD}))
     await system.ref("Counter", "a").invoke("add")
     assert [node for node, *_ in there.sent] == [THIRD]
@@ -409,7 +393,7 @@ async def test_an_explicit_place_is_used(host: Host) -> None:
 
 
 async def test_a_call_without_time_left_is_not_sent(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(hosts=Hosts(OTHER), invoker=there)
     with pytest.raises(TimeoutError) as raised:
         await system.ref("Remote", "a").invoke("get", timeout=-1.0)
@@ -418,7 +402,7 @@ async def test_a_call_without_time_left_is_not_sent(host: Host) -> None:
 
 
 async def test_a_methods_call_to_another_node_carries_what_is_left_of_its_time(host: Host) -> None:
-    there = Recorder()
+    there = RecordingInvoker()
     system = host(Counter, invoker=there, placement=Placement({"Remote": OTHER}))
     await system.ref("Counter", "a").invoke("ask", "Remote", "x", "get", timeout=5.0)
     [(_, _, _, timeout)] = there.sent
@@ -430,7 +414,7 @@ async def test_a_methods_call_to_another_node_carries_what_is_left_of_its_time(h
 
 
 async def test_an_actor_whose_place_moves_ends_here_before_its_calls_go_there(host: Host) -> None:
-    there, hosts = Recorder(), Hosts(ME)
+    there, hosts = RecordingInvoker(), Hosts(ME)
     system = host(Counter, hosts=hosts, invoker=there)
     ref = system.ref("Counter", "a")
     instance = await opened(system, "a")
@@ -448,7 +432,7 @@ async def test_an_actor_whose_place_moves_ends_here_before_its_calls_go_there(ho
 
 
 async def test_a_call_that_waits_in_vain_for_a_move_did_not_run(host: Host) -> None:
-    there, hosts = Recorder(), Hosts(ME)
+    there, hosts = RecordingInvoker(), Hosts(ME)
     system = host(Counter, hosts=hosts, invoker=there, config=ActorConfig(invocation_timeout=0.05))
     ref = system.ref("Counter", "a")
     instance = await opened(system, "a")
@@ -463,7 +447,7 @@ async def test_a_call_that_waits_in_vain_for_a_move_did_not_run(host: Host) -> N
 
 
 async def test_a_method_that_calls_its_own_moving_actor_is_refused(host: Host) -> None:
-    there, hosts = Recorder(), Hosts(ME)
+    there, hosts = RecordingInvoker(), Hosts(ME)
     system = host(Counter, hosts=hosts, invoker=there)
     instance = await opened(system, "a")
     running = asyncio.create_task(system.ref("Counter", "a").invoke("wait_and_ask", "a", "add"))
@@ -476,7 +460,7 @@ async def test_a_method_that_calls_its_own_moving_actor_is_refused(host: Host) -
 
 async def test_the_sweep_ends_idle_actors_whose_place_is_elsewhere(host: Host) -> None:
     hosts = Hosts(ME)
-    system = host(Counter, hosts=hosts, invoker=Recorder())
+    system = host(Counter, hosts=hosts, invoker=RecordingInvoker())
     await system.ref("Counter", "a").invoke("add")
     assert await system.deactivate_idle() == 0
     hosts.nodes = (OTHER,)
@@ -650,7 +634,7 @@ async def test_a_newcomer_that_would_come_too_late_is_refused_at_once(host: Host
     ],
 )
 async def test_names_that_are_too_long_are_refused(host: Host, what: str, options: dict[str, str]) -> None:
-    system = host(Counter, hosts=Hosts(OTHER), invoker=Recorder())
+    system = host(Counter, hosts=Hosts(OTHER), invoker=RecordingInvoker())
     with pytest.raises(InvocationFailed, match=what) as raised:
         await system.handle(request(**options), source=SOURCE)
     assert (raised.value.code, raised.value.executed) == (Status.INVALID_ARGUMENT, Executed.NO)
@@ -785,7 +769,7 @@ async def test_a_running_method_may_call_others_when_peers_know_that_its_node_dr
 
 
 async def test_a_draining_node_still_reaches_others(host: Host) -> None:
-    system = host(Counter, invoker=Recorder(), placement=Placement({"Remote": OTHER}))
+    system = host(Counter, invoker=RecordingInvoker(), placement=Placement({"Remote": OTHER}))
     await system.drain(0.0)
     assert await system.ref("Remote", "a").invoke("get") == "from there"
 

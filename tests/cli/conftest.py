@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 import pytest
 
 from orbit_lite.cli.main import main
-from tests.cli.program import Orbit, Outcome, Process, Start
+from tests.cli.program import Orbit, Outcome, Process, Start, first_line, serving
 from tests.helpers.programs import importing_from, running_python
 
 ACTORS = """
@@ -81,33 +81,18 @@ def processes() -> Iterator[Start]:
         yield start_one
 
 
-@contextmanager
-def serving(start: Start, folder: Path, *options: object) -> Iterator[dict[str, Any]]:
-    (folder / "echo_actors.py").write_text(ACTORS, encoding="utf-8")
-    process = start(
-        *("serve", "--no-config", "-p", 0, "--json", "--actors", "echo_actors", "--die-with-parent", *options),
-        modules=folder,
-    )
-    assert process.stdout is not None
-    ready = process.stdout.readline()
-    if not ready:
-        pytest.fail(f"no node: {process.communicate()[1]}")
-    yield json.loads(ready)
-    process.terminate()
-    process.communicate(timeout=20)
-
-
 @pytest.fixture(scope="session")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """The ready line of a node that hosts the actor type Echo; tests must leave it serving."""
-    with processes() as start, serving(start, tmp_path_factory.mktemp("actors"), "--node-id", "test:one") as ready:
+    folder = tmp_path_factory.mktemp("actors")
+    with processes() as start, serving(start, folder, ACTORS, "--node-id", "test:one") as ready:
         yield ready
 
 
 @pytest.fixture
 def own_node(start: Start, tmp_path: Path) -> Iterator[dict[str, Any]]:
     """A node like `node` for a single test, which may drain or stop it."""
-    with serving(start, tmp_path, "--node-id", "test:own") as ready:
+    with serving(start, tmp_path, ACTORS, "--node-id", "test:own") as ready:
         yield ready
 
 
@@ -163,9 +148,7 @@ def start_raft(start: Start) -> StartRaft:
             encoding="utf-8",
         )
         process = start("serve", "-c", file, "--json", "--die-with-parent")
-        assert process.stdout is not None
-        if not process.stdout.readline():
-            pytest.fail(f"no node: {process.communicate()[1]}")
+        first_line(process)
         return process
 
     return start_one

@@ -12,17 +12,9 @@ from hypothesis import strategies as st
 
 from orbit_lite.cli.main import main
 from orbit_lite.cli.output import console, json_text, print_json, print_pairs, print_table
+from tests.cli.program import Terminal
 
 pytestmark = pytest.mark.quick
-
-
-class Terminal(io.StringIO):
-    """A stream that is a terminal."""
-
-    encoding = "utf-8"
-
-    def isatty(self) -> bool:
-        return True
 
 
 def test_a_table_in_a_pipe_is_as_wide_as_its_content_and_has_no_blanks_at_its_ends(

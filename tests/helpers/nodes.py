@@ -84,6 +84,14 @@ def in_thread(make_node):
             serving.result()
 
 
+def store_settings(request, kind, folder=None):
+    """Return the settings of a lone node that saves in "postgres", or else in the folder, with "raft" or "shards"."""
+    if kind == "postgres":
+        return {"state": request.getfixturevalue("database_url")}
+    more = {"raft": {}, "shards": {"shards": 2, "shard_carrier": "thread"}}[kind]
+    return {"data_dir": folder, **more}
+
+
 def database_settings(request, kind):
     """Return the settings for the directory "raft", "postgres" or "etcd". The last two have the state in PostgreSQL."""
     if kind == "raft":

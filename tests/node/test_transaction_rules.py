@@ -29,6 +29,7 @@ from orbit_lite.errors import AddressableNotFound, DrainingError
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.rpc import Unavailable
 from tests.helpers.bank import Balance
+from tests.helpers.waiting import until
 
 #: The effects outside the cluster.
 EFFECTS = Counter()
@@ -46,8 +47,7 @@ LISTED = {
 async def meet(name):
     """Wait until two callers have come here with this name. Later callers do not wait."""
     EFFECTS[name] += 1
-    while EFFECTS[name] < 2:  # noqa: ASYNC110
-        await asyncio.sleep(0.005)
+    await until(lambda: EFFECTS[name] >= 2, within=None)
 
 
 @actor("Account", errors=[OrbitError])

@@ -10,8 +10,9 @@ import pytest
 from orbit_lite.actors import ActorConfig, ActorContext, ActorSystem, actor
 from orbit_lite.actors.calls.ownership import Ownership
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, LeaseExpired, OrbitError, TimeoutError
-from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
+from orbit_lite.model import AddressableReference, InvocationRequest, NodeId
 from tests import needs
+from tests.actors.recorders import RecordingInvoker
 from tests.helpers.waiting import settle
 
 ME, OTHER = NodeId("node-1"), NodeId("node-2")
@@ -69,19 +70,6 @@ class Agreement:
             del self.homes[reference]
 
 
-class Elsewhere:
-    """The other node."""
-
-    def __init__(self) -> None:
-        self.calls: list[tuple[NodeId, int]] = []
-
-    async def invoke(
-        self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
-    ) -> JsonText:
-        self.calls.append((node_id, attempts))
-        return '"elsewhere"'
-
-
 @actor("Guest")
 class Guest:
     context: ActorContext
@@ -131,7 +119,7 @@ def agreement() -> Agreement:
 
 @pytest.fixture
 def system(host: Host, agreement: Agreement) -> ActorSystem:
-    return host(Guest, directory=agreement, invoker=Elsewhere(), config=ActorConfig(sweep_interval=1000.0))
+    return host(Guest, directory=agreement, invoker=RecordingInvoker(), config=ActorConfig(sweep_interval=1000.0))
 
 
 async def test_an_actor_knows_the_epoch_of_its_home(system: ActorSystem) -> None:
@@ -151,7 +139,7 @@ async def test_a_node_that_finds_no_home_says_so_while_its_caller_can_still_ask_
 
 async def test_a_call_goes_where_the_cluster_says(system: ActorSystem, agreement: Agreement) -> None:
     agreement.next_home = OTHER
-    assert await system.ref("Guest", "alice").invoke("epoch") == "elsewhere"
+    assert await system.ref("Guest", "alice").invoke("epoch") == "from there"
     assert not system.snapshot()
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 from unittest.mock import AsyncMock
@@ -15,6 +14,7 @@ from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.workflows.deliveries import Deliveries
 from orbit_lite.model import AddressableReference, InvocationRequest, LaterCall
 from orbit_lite.model.records import Change, ChangeSet
+from tests.helpers.waiting import settle
 
 ALICE = AddressableReference.of("Account", "alice")
 BOB = AddressableReference.of("Account", "bob")
@@ -58,8 +58,7 @@ class World:
 
     async def soon(self) -> list[str]:
         """Return the methods that are called without further news."""
-        for _ in range(20):
-            await asyncio.sleep(0)
+        await settle()
         made, self.made = [method for method, _ in self.made], []
         return made
 

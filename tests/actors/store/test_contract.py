@@ -48,16 +48,12 @@ from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.proxy import Proxy
 from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
 from orbit_proto.orbit import lite
+from tests.actors.store.changes import ALICE, BOB, account
 from tests.helpers.waiting import settle
 
 pytestmark = pytest.mark.quick
 
 
-def account(key: str) -> AddressableReference:
-    return AddressableReference("Account", StringKey(key))
-
-
-ALICE, BOB = account("alice"), account("bob")
 #: So late that no node makes such a call by itself.
 DUE = 1 << 45
 REMIND = LaterCall("remind", BOB, "ring", "[1]", DUE)

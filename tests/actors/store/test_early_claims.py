@@ -10,7 +10,7 @@ from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.actor_text import actor_to_text
-from orbit_lite.model.records import Change, ChangeSet
+from tests.actors.store.changes import save
 
 ACTOR = AddressableReference.of("Account", "a")
 
@@ -19,11 +19,6 @@ def two_nodes() -> tuple[RecordsMachine, Journal, Journal]:
     machine = RecordsMachine()
     log = LoneLog(machine, lambda: None)
     return machine, Journal(log, machine, name="a", clock=int), Journal(log, machine, name="b", clock=int)
-
-
-async def save(records: Journal, state: bytes) -> None:
-    life = await records.claim(ACTOR)
-    await records.commit(ChangeSet((Change(ACTOR, life.epoch, life.version, life.version + 1, state),)))
 
 
 async def claimed_early(records: Journal) -> Journal:
@@ -44,7 +39,7 @@ async def test_all_calls_of_a_new_actor_share_one_claim() -> None:
 async def test_an_actor_that_lived_elsewhere_in_between_is_claimed_again() -> None:
     _, here, there = two_nodes()
     claims = await claimed_early(here)
-    await save(there, b"newer")
+    await save(there, ACTOR, b"newer")
     life = await claims.claim(ACTOR)
     assert life.state == b"newer"
     assert here.is_alive(ACTOR, life.epoch)
@@ -61,7 +56,7 @@ async def test_an_unused_claim_leaves_no_record() -> None:
 async def test_an_unused_claim_deletes_no_state() -> None:
     _, here, there = two_nodes()
     claims = await claimed_early(here)
-    await save(there, b"after the claim")
+    await save(there, ACTOR, b"after the claim")
     claims._drop_claim(ACTOR)
     (await claimed_early(here))._drop_claim(ACTOR)
     await here.drain(10)

@@ -10,13 +10,12 @@ from orbit_lite.actors.store.journal import Journal
 from orbit_lite.actors.store.machine import LoneLog, RecordsMachine
 from orbit_lite.actors.store.postgres.moving import move_records
 from orbit_lite.actors.store.postgres.upkeep import Upkeep
-from orbit_lite.model import AddressableReference
-from orbit_lite.model.records import Change, ChangeSet, NestedTransaction
+from orbit_lite.model.records import ChangeSet, NestedTransaction
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.actors.store.changes import ALICE, BOB, change
 from tests.helpers.bank import Account
 
 HOUR = 3_600_000
-ALICE, BOB = (AddressableReference.of("Account", name) for name in ("alice", "bob"))
 #: It looks like the ids that the library makes.
 HEX = "5f" * 12
 
@@ -65,11 +64,6 @@ async def store(kind, tmp_path):
     yield (disk := OnDisk(tmp_path))
     await disk.records.close()
     disk.machine.close()
-
-
-async def change(records, actor, **more):
-    life = await records.claim(actor)
-    return Change(actor, life.epoch, life.version, life.version + 1, b"1", **more)
 
 
 async def commit(records, id, result, actor=ALICE):

@@ -19,6 +19,7 @@ from orbit_lite.errors import ParseError
 from orbit_lite.node.backup.until import Until
 from orbit_lite.security.signing.tools import can_sign
 from tests import needs
+from tests.cli.program import first_line
 
 NAMES = ("ann", "bob", "cy", "di")
 #: The log is compacted all the time, and nothing trails a snapshot but what the backup needs.
@@ -136,7 +137,7 @@ class Bank:
         )
         place = ("--node-id", name, "--data-dir", self.folder / data_dir, "--grpc-port", port, "--http-port", "off")
         process = self.nodes[name] = self.start("serve", *common, *place, "--log-level", "error", *options)
-        assert process.stdout.readline(), process.communicate()[1]
+        first_line(process)
 
     def kill(self, name):
         process = self.nodes.pop(name)

@@ -30,8 +30,7 @@ CLOSED = set()
 
 
 async def gate() -> None:
-    while CLOSED:
-        await asyncio.sleep(0.02)
+    await until(lambda: not CLOSED, every=0.02, within=None)
 
 
 @actor("Account")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 from collections.abc import Callable
 from pathlib import Path
@@ -17,7 +16,7 @@ from orbit_lite.raft import Configuration, HardState, Member, RaftConfig
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import SqliteLogStore, describe
 from orbit_lite.storage.raft_log import create_store
-from tests.cli.program import Orbit
+from tests.cli.program import Orbit, Terminal
 from tests.helpers.machines import Ledger
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
@@ -255,13 +254,6 @@ def test_without_a_confirmation_it_only_says_what_is_at_stake(orbit: Orbit, data
     assert (document.status, document.document["done"]) == (1, False)
     assert json.loads(document.err)["error"]["message"] == "nothing was changed"
     assert content(data_dir) == before
-
-
-class Terminal(io.StringIO):
-    """A terminal with typed input."""
-
-    def isatty(self) -> bool:
-        return True
 
 
 @pytest.mark.parametrize(("typed", "status"), [("y\n", 0), ("n\n", 1), ("\n", 1)])

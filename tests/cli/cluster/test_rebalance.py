@@ -16,6 +16,7 @@ import pytest
 from orbit_lite import OrbitClient
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
+from tests.cli.program import first_line
 
 KEYS = [f"{number}" for number in range(3000)]
 HOT = KEYS[:8]
@@ -38,7 +39,7 @@ async def test_actors_move_under_load_and_no_call_fails(
     def serve(name: str, *more: str) -> str:
         node = start("serve", *options, "--node-id", name, "--data-dir", tmp_path / name, *more)
         stack.callback(node.kill)
-        return str(json.loads(node.stdout.readline() or pytest.fail(node.communicate()[1]))["url"])
+        return str(json.loads(first_line(node))["url"])
 
     async def rebalance(*more: str) -> Any:
         out, _ = await asyncio.to_thread(start("rebalance", "--endpoint", url, "--json", *more).communicate)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.program import Orbit
+from tests.cli.program import Orbit, serving
 
 ACTORS = """
 from dataclasses import dataclass
@@ -56,13 +56,8 @@ class Account:
 def bank(start: Callable[..., Any], tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a node with accounts."""
     folder = tmp_path_factory.mktemp("bank")
-    (folder / "saved_accounts.py").write_text(ACTORS, encoding="utf-8")
-    options = ("--actors", "saved_accounts", "--data-dir", folder / "data", "-n", "one", "--die-with-parent")
-    process = start("serve", "--no-config", "-p", 0, *options, modules=folder)
-    ready = process.stdout.readline() or pytest.fail(f"no node: {process.communicate()[1]}")
-    yield ready.split()[-1]
-    process.terminate()
-    process.communicate(timeout=20)
+    with serving(start, folder, ACTORS, "--data-dir", folder / "data", "-n", "one") as ready:
+        yield ready["url"]
 
 
 @pytest.mark.slow

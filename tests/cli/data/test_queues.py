@@ -16,6 +16,8 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_lite.model.shards import shard_of
 from orbit_proto.orbit import lite
+from tests.cli.data.asking import asker
+from tests.helpers.nodes import store_settings
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -33,15 +35,10 @@ class Mail:
 
 @pytest.mark.parametrize("kind", ["raft", "shards", "postgres"])
 async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind, orbit, request, tmp_path):
-    settings = (
-        {"state": request.getfixturevalue("database_url")} if kind == "postgres" else {"data_dir": tmp_path / "n"}
-    )
-    if kind == "shards":
-        settings |= {"shards": 2, "shard_carrier": "thread"}
-    async with OrbitNode(port=0, actors=[Mail], **settings) as node:
+    async with OrbitNode(port=0, actors=[Mail], **store_settings(request, kind, tmp_path / "n")) as node:
 
         async def ask(words):
-            found = await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)
+            found = await asker(orbit, node)(*words.split())
             return found.out + found.err
 
         async def has(depth, running):
@@ -77,7 +74,7 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
 @pytest.mark.parametrize("kind", ["raft", "postgres"])
 async def test_flagged_runs_survive_an_import_and_the_loss_of_their_queue(kind, orbit, request, tmp_path, monkeypatch):
     async def ask(words):
-        assert (await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)).status == 0
+        assert (await asker(orbit, node)(*words.split())).status == 0
 
     async def has(depth, running):
         found = await list_queues(node.actors.transactions.records, {})
@@ -90,8 +87,7 @@ async def test_flagged_runs_survive_an_import_and_the_loss_of_their_queue(kind, 
     monkeypatch.setattr(queue_actor, "_SHORT_DEPTH", 0)
     monkeypatch.setattr(audit, "_MIN_INTERVAL", 0.2)
     monkeypatch.setattr(audit, "_MAX_INTERVAL", 0.2)
-    store = {"state": request.getfixturevalue("database_url")} if kind == "postgres" else {"data_dir": tmp_path / "n"}
-    async with OrbitNode(port=0, actors=[Mail], **store) as node:
+    async with OrbitNode(port=0, actors=[Mail], **store_settings(request, kind, tmp_path / "n")) as node:
         await ask("queues pause mail")
         _, second = [await node.launch(node.actor(Mail, key).send) for key in "ab"]
         await until(is_flagged)
@@ -106,7 +102,7 @@ async def test_flagged_runs_survive_an_import_and_the_loss_of_their_queue(kind, 
 
 async def test_a_restored_run_queues_again_and_a_deploy_removes_the_last_queue(orbit, tmp_path):
     async def ask(words):
-        found = await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)
+        found = await asker(orbit, node)(*words.split())
         return found.out + found.err
 
     async def has(run, *statuses):

@@ -17,6 +17,7 @@ from orbit_lite.actors.admin.editor import Session
 from orbit_lite.errors import ClusterError, OrbitError
 from orbit_lite.model import Role
 from orbit_lite.security.permissions import METHODS
+from tests.helpers.nodes import store_settings
 from tests.helpers.waiting import until
 
 
@@ -87,9 +88,7 @@ STORES = ["raft", pytest.param("postgres", marks=pytest.mark.slow)]
 
 @pytest.fixture(params=STORES)
 def store(request, tmp_path):
-    if request.param == "postgres":
-        return {"state": request.getfixturevalue("database_url")}
-    return {"data_dir": tmp_path} if request.param == "raft" else {}
+    return {} if request.param == "memory" else store_settings(request, request.param, tmp_path)
 
 
 def asker(orbit, node):

@@ -15,6 +15,7 @@ from orbit_lite.actors.workflows.messages import receipt_text
 from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 from tests.cli.data.asking import asker
+from tests.helpers.nodes import store_settings
 from tests.helpers.retired_jobs import DAY, digest, left_of, legacy, send, shop
 from tests.helpers.waiting import until_status
 
@@ -26,9 +27,7 @@ ON_BOTH_STORES = pytest.mark.parametrize(
 @pytest.fixture
 def deploy(request, tmp_path):
     """Return a function that makes a node with some code, always on the same data."""
-    store = {"data_dir": tmp_path / "node"}
-    if getattr(request, "param", "") == "postgres":
-        store = {"state": request.getfixturevalue("database_url")}
+    store = store_settings(request, getattr(request, "param", "raft"), tmp_path / "node")
     return lambda *code, **settings: OrbitNode(port=0, actors=list(code), drain_timeout=0.2, **store, **settings)
 
 

@@ -15,6 +15,7 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.model.rows import ActorPage
 from orbit_lite.node.admin.page.runs import RunPages
 from tests.cli.data.asking import asker
+from tests.helpers.nodes import store_settings
 from tests.helpers.waiting import until, until_status
 
 RUNS_PER_CHECK = 5
@@ -101,10 +102,7 @@ def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def shop(request: pytest.FixtureRequest) -> Any:
-    kind = getattr(request, "param", "raft")
-    settings = {"shards": 2, "shard_carrier": "thread"} if kind == "shards" else {}
-    if kind == "postgres":
-        settings = {"state": request.getfixturevalue("database_url")}
+    settings = store_settings(request, getattr(request, "param", "raft"))
     async with OrbitNode(port=0, actors=[Order, Refund], **settings) as node:
         yield Shop(node)
 

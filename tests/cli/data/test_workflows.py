@@ -21,6 +21,7 @@ from orbit_lite.security.permissions import METHODS
 from orbit_lite.telemetry import tracing
 from orbit_proto.orbit import lite
 from tests.cli.data.asking import asker
+from tests.helpers.nodes import store_settings
 from tests.helpers.waiting import until, until_status
 
 pytestmark = pytest.mark.quick
@@ -70,11 +71,7 @@ def metric(node: OrbitNode, name: str) -> dict[str, float]:
     params=["raft", pytest.param("shards", marks=pytest.mark.slow), pytest.param("postgres", marks=pytest.mark.slow)]
 )
 def make_node(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
-    settings: dict[str, Any] = {"data_dir": tmp_path}
-    if request.param == "postgres":
-        settings = {"state": request.getfixturevalue("database_url")}
-    if request.param == "shards":
-        settings |= {"shards": 2, "shard_carrier": "thread"}
+    settings = store_settings(request, request.param, tmp_path)
     return partial(OrbitNode, port=0, node_id="one", actors=[Parcel, Letter], **settings)
 
 

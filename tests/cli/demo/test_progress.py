@@ -2,20 +2,10 @@
 
 from __future__ import annotations
 
-import io
-
 import pytest
 
 from orbit_lite.cli.demo.progress import Progress
-
-
-class Terminal(io.StringIO):
-    """A stream that is a terminal."""
-
-    encoding = "utf-8"
-
-    def isatty(self) -> bool:
-        return True
+from tests.cli.program import Terminal
 
 
 def test_a_pipe_gets_plain_lines_and_always_the_last_one(capsys: pytest.CaptureFixture[str]) -> None:

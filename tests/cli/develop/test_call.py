@@ -16,6 +16,7 @@ from orbit_lite.errors import DrainingError, ParseError
 from orbit_lite.rpc import AsgiServer, Server
 from orbit_lite.services import reflection_services
 from tests.cli.program import Orbit
+from tests.helpers.loopback import listening
 from tests.rpc.web.hosting import hosted
 
 CHECK = "grpc.health.v1.Health/Check"
@@ -53,8 +54,7 @@ async def test_a_port_for_plain_http_gets_only_advice_that_works(orbit, scheme):
 
 
 async def test_a_service_without_descriptors_is_not_taken_for_a_wrong_name(orbit):
-    async with Server(reflection_services(["shop.Shop"])) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server(reflection_services(["shop.Shop"]))) as server:
         address = f"127.0.0.1:{server.port}"
         for arguments in ["shop.Shop/Buy"], ["list", "shop.Shop"], ["describe"]:
             told = await asyncio.to_thread(orbit, "call", address, *arguments)
@@ -80,8 +80,7 @@ async def test_the_hint_for_a_server_that_shuts_down_names_no_node(orbit):
     def refuse(call) -> bool:
         raise DrainingError("the server is shutting down")
 
-    async with Server(reflection_services([]), guard=refuse) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server(reflection_services([]), guard=refuse)) as server:
         told = await asyncio.to_thread(orbit, "call", f"127.0.0.1:{server.port}", "list")
     assert told.status == 1
     assert "hint: the server is shutting down; try again" in told.err

@@ -6,11 +6,10 @@ from hypothesis import strategies as st
 
 from orbit_lite.directory.announced.table import FORGOTTEN_AFTER, MAX_MEMBERS, MemberTable, Observation
 from orbit_lite.errors import ConfigurationError, OverloadedError
-from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus
+from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
 
 LEASE = 15.0
 ME, OTHER, THIRD = NodeId("me"), NodeId("other"), NodeId("third")
-ALICE = AddressableReference.of("Account", "alice")
 
 ACTIVE, DRAINING, STOPPED = NodeStatus.ACTIVE, NodeStatus.DRAINING, NodeStatus.STOPPED
 

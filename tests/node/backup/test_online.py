@@ -13,25 +13,9 @@ from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.backup.online import backup
 from orbit_lite.raft import NotLeader, RaftConfig
 from orbit_lite.storage import read_backup
+from tests.helpers.machines import Ledger
 
 pytestmark = pytest.mark.quick
-
-
-class Text:
-    """Joins all proposals to one text."""
-
-    def __init__(self) -> None:
-        self.content = b""
-
-    def apply(self, index: int, data: bytes) -> bytes:
-        self.content += data
-        return b""
-
-    def snapshot(self) -> bytes:
-        return self.content
-
-    def restore(self, data: bytes) -> None:
-        self.content = data
 
 
 @pytest.fixture
@@ -40,7 +24,7 @@ async def node(tmp_path: Path) -> AsyncIterator[OrbitNode]:
     config = NodeConfig(
         node_id=NodeId("n"), port=0, data_dir=tmp_path / "n", new_cluster=True, consensus=RaftConfig.orbit_rs()
     )
-    async with OrbitNode(config, machines={"data": Text()}) as node:
+    async with OrbitNode(config, machines={"data": Ledger()}) as node:
         await node.consensus.propose("data", bytes(600_000))
         await node.consensus.take_snapshot()
         await node.consensus.propose("data", b"behind it")

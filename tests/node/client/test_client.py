@@ -36,6 +36,7 @@ from orbit_lite.rpc import (
     Unavailable,
     deadline_scope,
 )
+from tests.helpers.loopback import listening
 from tests.helpers.waiting import until
 from tests.node.client.stand_in import Node
 
@@ -49,8 +50,7 @@ async def start(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Callable[..., 
 
         async def begin(name: str, **options: Any) -> Node:
             node = Node(name, **options)
-            server = node.server = await stack.enter_async_context(Server(node.services))
-            await server.start("127.0.0.1", 0)
+            server = node.server = await stack.enter_async_context(listening(Server(node.services)))
             node.url = f"http://127.0.0.1:{server.port}"
             return node
 
@@ -432,8 +432,7 @@ async def test_only_an_idempotent_call_runs_again_at_an_actor_without_state(star
             return await super().handle(request, **options)
 
     home, retry = Fragile("home"), RetryConfig(idempotent_methods=GET)
-    async with Server(home.services) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server(home.services)) as server:
         url = f"http://127.0.0.1:{server.port}"
         settings: dict[str, Any] = {"placement": {"Account": home.node_id}, "seed_nodes": {home.node_id: url}}
         caller = OrbitClient(url, retry=retry) if kind == "client" else OrbitNode(port=0, retry=retry, **settings)

@@ -9,7 +9,7 @@ import logging
 import ssl
 import threading
 import time
-from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
+from contextlib import ExitStack, aclosing, closing, suppress
 from datetime import UTC, datetime
 from importlib import import_module
 from itertools import product
@@ -26,6 +26,7 @@ from orbit_lite.rpc import PoolConfig, TransportConfig
 from orbit_lite.services import GrpcHealthService, GrpcTransactionMessageSender, HealthClient
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageResponse, TransactionServiceBase
+from tests.helpers.loopback import listening
 from tests.helpers.programs import run_python
 from tests.node.client.bell import Bell
 
@@ -231,11 +232,9 @@ def end_loops_at_each_step(make_client, end):
 async def servers():
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(PEM)
-    async with AsyncExitStack() as stack:
-        plain = await stack.enter_async_context(Server([GrpcHealthService(), Participant()]))
-        secure = await stack.enter_async_context(Server([GrpcHealthService()]))
-        await plain.start("127.0.0.1", 0)
-        await secure.start("127.0.0.1", 0, ssl=context)
+    plain = Server([GrpcHealthService(), Participant()])
+    secure = Server([GrpcHealthService()])
+    async with listening(plain), listening(secure, ssl=context):
         yield SimpleNamespace(port=plain.port, tls_port=secure.port, url=f"http://127.0.0.1:{plain.port}")
 
 

@@ -13,6 +13,7 @@ from orbit_lite.node.services.actors.shards import ShardsService
 from orbit_lite.rpc import ConnectionPool, Server, TransportConfig
 from orbit_lite.rpc.link import keepalive
 from orbit_proto.orbit import lite
+from tests.helpers.loopback import listening
 from tests.node.client.stand_in import Node
 
 
@@ -44,10 +45,7 @@ async def test_a_call_leaves_a_node_once_another_says_that_it_is_gone(monkeypatc
     async with AsyncExitStack() as stack:
         for node, member in zip(nodes, members, strict=True):
             node.is_durable, node.services[1] = True, member
-            server = Server(node.services)
-            await server.start("127.0.0.1", 0)
-            stack.push_async_callback(server.wait_closed)
-            stack.callback(server.close)
+            server = await stack.enter_async_context(listening(Server(node.services)))
             node.url = f"http://127.0.0.1:{server.port}"
         client = await stack.enter_async_context(OrbitClient([node.url for node in nodes]))
         actor = client.actor("Account", 1)

@@ -11,6 +11,7 @@ import pytest
 
 from orbit_lite import Channel, OrbitNode, Server
 from orbit_lite.errors import ConnectError
+from tests.helpers.loopback import listening
 from tests.laws.calls.server import ECHO, Service
 from tests.node.client import on_other_loops
 from tests.node.client.bell import Bell
@@ -84,8 +85,7 @@ def test_a_refused_dial_is_reported_on_a_loop_that_its_host_drives():
 async def test_unread_replies_over_the_budget_do_not_end_the_connection_on_trio():
     if find_spec("trio_asyncio") is None:
         pytest.skip("trio_asyncio is not installed")
-    async with Server([Service()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Service()])) as server:
         command = sys.executable, "-c", UNREAD_REPLIES, str(server.port), ECHO
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=50)
     assert (done.stdout, done.stderr) == ("['ResourceExhausted', 'bytes'] 1\n", "")

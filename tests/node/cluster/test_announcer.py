@@ -60,12 +60,6 @@ async def start() -> AsyncIterator[Start]:
         yield cluster.start_beside
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port: int = listener.getsockname()[1]
-        return port
-
-
 def announcement(key: str, url: str, *, types: tuple[str, ...] = ("Tally",), incarnation: int = 1) -> Announcement:
     info = NodeInfo(NodeId(key), url, 1, NodeCapabilities(types))
     return Announcement(info, "default", incarnation)
@@ -84,18 +78,20 @@ async def tell(node: OrbitNode, announced: Announcement) -> None:
 # ---------------------------------------------------------------- what strangers say
 
 
-async def test_an_address_that_does_not_answer_is_no_member_and_is_not_dialled_again(start: Start) -> None:
+async def test_an_address_that_does_not_answer_is_no_member_and_is_not_dialled_again(
+    start: Start, free_port: int
+) -> None:
     node = await start("n1")
-    url = f"http://127.0.0.1:{free_port()}"
+    url = f"http://127.0.0.1:{free_port}"
     with pytest.raises(OrbitError, match="cannot be reached at"):
         await tell(node, announcement("invented", url))
     assert members(node) == {"n1": node.url}
     assert url not in {endpoint.endpoint for endpoint in node.pool.stats.endpoints}
 
 
-async def test_a_node_that_has_closed_its_port_already_may_take_leave(start: Start) -> None:
+async def test_a_node_that_has_closed_its_port_already_may_take_leave(start: Start, free_port: int) -> None:
     node = await start("n1")
-    last = announcement("n2", f"http://127.0.0.1:{free_port()}")
+    last = announcement("n2", f"http://127.0.0.1:{free_port}")
     await tell(node, replace(last, node=replace(last.node, status=NodeStatus.STOPPED)))
     assert members(node) == {"n1": node.url}
 
@@ -165,15 +161,14 @@ async def test_a_host_that_announces_without_end_keeps_no_other_from_joining(sta
 
 
 async def test_a_node_that_restarts_with_its_clock_an_hour_behind_is_a_member_at_once(
-    start: Start, monkeypatch: pytest.MonkeyPatch
+    start: Start, free_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = await start("n1")
-    port = free_port()
-    second = await start("n2", first, port=port)
+    second = await start("n2", first, port=free_port)
     await second.stop()
     assert first.directory.hosts_of("Tally") == (first.node_id,)
     monkeypatch.setattr("time.time_ns", lambda: ((second.incarnation >> 10) - 3_600_000) * 1_000_000)
-    again = await start("n2", first, port=port)
+    again = await start("n2", first, port=free_port)
     assert again.incarnation < second.incarnation
     assert first.directory.hosts_of("Tally") == (first.node_id, again.node_id)
 

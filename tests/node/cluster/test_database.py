@@ -10,14 +10,14 @@ from typing import Annotated, Any
 
 import pytest
 
-from orbit_lite import ActorContext, DurableList, OrbitClient, OrbitNode, TransactionAborted, Unique, actor
+from orbit_lite import DurableList, OrbitClient, OrbitNode, TransactionAborted, Unique, actor
 from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError
 from orbit_lite.model import AddressableReference, TransactionOperation
 from orbit_lite.node.admin.status.administration import Administration
 from orbit_lite.node.services.transactions.participation import TransactionPeers
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.helpers.bank import Balance
+from tests.helpers.bank import Funds
 
 pytestmark = pytest.mark.repeated(by="interop")
 
@@ -26,19 +26,9 @@ BOB = AddressableReference.of("Purse", "bob")
 
 
 @actor("Purse")
-class Purse:
-    state: Balance
-    context: ActorContext
-
-    async def add(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
-
-    async def cents(self) -> int:
-        return self.state.cents
-
+class Purse(Funds):
     async def promise(self, cents: int) -> None:
-        self.context.later("add", cents, after=86_400, name="gift")
+        self.context.later("credit", cents, after=86_400, name="gift")
 
     async def promised(self) -> int:
         return len(await self.context.recorded())
@@ -49,8 +39,8 @@ def node_with(state: str | None, **settings: Any) -> OrbitNode:
 
 
 async def transfer(way: ActorAccess, cents: int) -> int:
-    await way.actor(Purse, "alice").add(-cents)
-    return await way.actor(Purse, "bob").add(cents)
+    await way.actor(Purse, "alice").credit(-cents)
+    return await way.actor(Purse, "bob").credit(cents)
 
 
 async def test_a_url_alone_makes_state_and_outcomes_survive(database_url: str) -> None:
@@ -58,7 +48,7 @@ async def test_a_url_alone_makes_state_and_outcomes_survive(database_url: str) -
         async with node_with(database_url) as node, OrbitClient(node.url) as client:
             assert node.readiness().is_ready
             assert await client.transact(transfer, client, 5, id="once") == 5
-            assert await node.actor(Purse, "alice").add(100) == expected
+            assert await node.actor(Purse, "alice").credit(100) == expected
 
 
 async def test_actors_of_other_nodes_learn_of_a_commit_even_if_the_message_is_lost(
@@ -76,26 +66,26 @@ async def test_actors_of_other_nodes_learn_of_a_commit_even_if_the_message_is_lo
         with monkeypatch.context() as patch:
             patch.setattr("orbit_lite.actors.transactions.locks._SHORT", 3600)  # only the message ends the lock
             await one.transact(transfer, one, 5)
-            assert await other.actor(Purse, "alice").add(0) == -5
+            assert await other.actor(Purse, "alice").credit(0) == -5
         monkeypatch.setattr(TransactionPeers, "finish", lose)
         await one.transact(transfer, one, 5)
-        assert await other.actor(Purse, "alice").add(0) == -10
+        assert await other.actor(Purse, "alice").credit(0) == -10
 
 
 async def test_shards_reach_the_database_through_their_node(database_url: str) -> None:
     async with node_with(database_url, shards=2, shard_carrier="thread") as node:
 
         async def pay_all() -> list[int]:
-            return [await node.actor(Purse, str(key)).add(1) for key in range(8)]
+            return [await node.actor(Purse, str(key)).credit(1) for key in range(8)]
 
         assert [await node.transact(pay_all, id=id) for id in "aab"] == [[1] * 8, [1] * 8, [2] * 8]
 
 
 async def test_two_phase_commit_holds_and_releases_actors(database_url: str, tmp_path: Path) -> None:
     async with node_with(database_url, data_dir=tmp_path) as node:
-        await node.actor(Purse, "alice").add(1)
-        await node.two_phase.commit([TransactionOperation(str(one), one, "add", [5]) for one in (ALICE, BOB)])
-        assert [await node.actor(Purse, key).add(0) for key in ("alice", "bob")] == [6, 5]
+        await node.actor(Purse, "alice").credit(1)
+        await node.two_phase.commit([TransactionOperation(str(one), one, "credit", [5]) for one in (ALICE, BOB)])
+        assert [await node.actor(Purse, key).credit(0) for key in ("alice", "bob")] == [6, 5]
 
 
 @dataclass
@@ -145,7 +135,7 @@ async def test_an_operator_frees_the_actors_of_a_transaction_that_hangs(
         hanging = asyncio.create_task(node.transact(hang, id="stuck", timeout=300))
         await is_holding.wait()
         await Administration(node, node._wiring.kept).resolve("stuck", is_commit=False, operator="me", reason="hangs")
-        assert await node.actor(Purse, "alice").add(0) == 0
+        assert await node.actor(Purse, "alice").credit(0) == 0
         hanging.cancel()
         await asyncio.wait([hanging])
     async with node_with(database_url) as node:
@@ -165,7 +155,7 @@ async def test_an_actor_that_has_missed_a_commit_until_it_was_forgotten_reads_it
     async with node_with(database_url) as node:
         monkeypatch.setattr(node.actors.transactions, "finish", forget)
         await node.transact(transfer, node, 5)
-        assert await node.actor(Purse, "alice").add(0) == -5
+        assert await node.actor(Purse, "alice").credit(0) == -5
 
 
 async def test_the_records_of_a_log_move_to_the_database_for_good(
@@ -181,7 +171,7 @@ async def test_the_records_of_a_log_move_to_the_database_for_good(
         await Administration(node, node._wiring.kept).change_call(ALICE, "gift", cancel=False)
         while await alice.promised():
             pass
-        assert await alice.add(0) == 95
+        assert await alice.credit(0) == 95
     async with node_with(None, data_dir=tmp_path) as node:
         assert "has moved its records" in node.readiness().problems[-1]
     with pytest.raises(ConfigurationError, match="does not hold this cluster's records"):
@@ -190,11 +180,11 @@ async def test_the_records_of_a_log_move_to_the_database_for_good(
 
 async def test_records_do_not_move_into_a_database_that_is_in_use(database_url: str, tmp_path: Path) -> None:
     async with node_with(database_url), node_with(None, data_dir=tmp_path) as node:
-        await node.actor(Purse, "alice").add(1)
+        await node.actor(Purse, "alice").credit(1)
     with pytest.raises(ConfigurationError, match="nothing was moved"):
         await node_with(database_url, data_dir=tmp_path).serve_forever()
     async with node_with(None, data_dir=tmp_path) as node:
-        assert await node.actor(Purse, "alice").add(1) == 2
+        assert await node.actor(Purse, "alice").credit(1) == 2
 
 
 async def test_a_node_waits_for_a_database_that_is_down_but_not_for_a_wrong_one(postgres: LocalPostgres) -> None:
@@ -210,13 +200,13 @@ async def test_nodes_that_only_announce_themselves_refuse_durable_actors(databas
     async with node_with(database_url) as one, node_with(database_url, seed_nodes={one.node_id: one.url}) as other:
         await asyncio.gather(one.wait_for_members(2), other.wait_for_members(2))
         with pytest.raises(OrbitError, match="must agree on where"):
-            await other.actor(Purse, "alice").add(1)
+            await other.actor(Purse, "alice").credit(1)
 
 
 async def reads(way: ActorAccess, **expected: int) -> None:
     """Wait until the purses read so. No read changes anything, so none is refused."""
     for _ in range(300):
-        if (found := {key: await way.actor(Purse, key).cents() for key in expected}) == expected:
+        if (found := {key: await way.actor(Purse, key).get() for key in expected}) == expected:
             break
         await asyncio.sleep(0.1)
     assert found == expected
@@ -240,7 +230,7 @@ async def test_after_a_failover_to_a_standby_that_lagged_actors_forget_what_is_l
             await node.transact(transfer, node, 100)
             keys = [f"new{number}" for number in range(6)]
             for key in keys:
-                await node.actor(Purse, key).add(1)
+                await node.actor(Purse, key).credit(1)
             primary.kill()
             await asyncio.to_thread(standby.sql, "SELECT pg_promote()")
             await reads(node, alice=-5, bob=5, **dict.fromkeys(keys, 0))

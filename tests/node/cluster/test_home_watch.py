@@ -36,6 +36,7 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import VirtualTimeLoop, run, virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.helpers.systems import make_system
+from tests.helpers.waiting import until
 
 NAMES = tuple(NodeId(name) for name in "abc")
 KEYS = tuple(f"k{number}" for number in range(6))
@@ -224,12 +225,8 @@ async def test_actors_of_a_dead_node_come_up_elsewhere_when_its_lease_is_over_an
         await town.kill(home)
         survivor = next(iter(town.nodes.values()))
         began = asyncio.get_running_loop().time()
-        while True:
-            with contextlib.suppress(OrbitError):
-                where = NodeId(str(await survivor.call(key)))
-                break
-            await asyncio.sleep(0.1)
-        assert where != home
+        where = await until(lambda: survivor.call(key), every=0.1, ignoring=[OrbitError])
+        assert NodeId(str(where)) != home
         assert asyncio.get_running_loop().time() - began >= LEASE * 0.6
         assert (survivor.name, home) in town.forgotten
 

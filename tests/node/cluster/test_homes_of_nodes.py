@@ -215,10 +215,6 @@ async def test_a_node_that_cannot_be_made_leaves_its_store_to_others(tmp_path: P
     async with OrbitNode(config) as node:
         node.register(Lodger)
         ACTIVE.clear()
-        async with asyncio.timeout(20):
-            while True:
-                try:
-                    assert await node.actor("Lodger", "x").invoke("where") == "n"
-                    break
-                except ClusterError:  # it has to elect itself first
-                    await asyncio.sleep(0.05)
+        lodger = node.actor("Lodger", "x")
+        # The node has to elect itself first.
+        assert await until(lambda: lodger.invoke("where"), every=0.05, within=20, ignoring=[ClusterError]) == "n"

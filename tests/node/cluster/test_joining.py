@@ -217,8 +217,7 @@ async def test_a_member_whose_disk_is_full_for_a_moment_notes_later_that_it_is_o
 
     monkeypatch.setattr(consensus, "keep_name", keep)
     async with OrbitNode(config("one", new_cluster=True, data_dir="data")):
-        while (kept := kept_name(Path("data"))) is None or not kept.is_member:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: (kept := kept_name(Path("data"))) is not None and kept.is_member)
     assert attempts == 2
 
 

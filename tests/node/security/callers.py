@@ -5,7 +5,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from orbit_lite import OrbitClient
 from orbit_lite.model import Identity, Role
+from orbit_lite.node.security.enrolment import join
 from orbit_lite.security.security_config import SecurityConfig
+from orbit_lite.security.tokens import JoinToken
 
 RULES = [
     {"actor": "Loan", "names": ["admin"]},
@@ -40,3 +42,9 @@ async def clients(node, names):
     async with AsyncExitStack() as stack:
         made = [OrbitClient(node.url, ssl=trusting(node), token=name) for name in names.split()]
         yield [await stack.enter_async_context(client) for client in made]
+
+
+async def enrol(node, file, role="client"):
+    """Write the cluster file of somebody whom the node has invited, and who is named like the file."""
+    token = JoinToken.parse((await node.invite(role)).partition("@")[0])
+    (await join(token, [node.url], file.stem)).write(file)

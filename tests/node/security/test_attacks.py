@@ -24,15 +24,14 @@ from orbit_lite.model import (
     TransactionOperation,
 )
 from orbit_lite.node.security.clusters import credentials_of
-from orbit_lite.node.security.enrolment import join
 from orbit_lite.node.security.record import Invite, encode
 from orbit_lite.rpc import Channel
-from orbit_lite.security import JoinToken
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageRequest, TransactionServiceStub
+from tests.node.security.callers import enrol
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
@@ -56,8 +55,7 @@ async def node(tmp_path: Path) -> AsyncIterator[OrbitNode]:
 
 async def client(node: OrbitNode, file: Path) -> Channel:
     """Return a channel of a client that is named like the file."""
-    token = JoinToken.parse((await node.invite("client")).partition("@")[0])
-    (await join(token, [node.url], file.stem)).write(file)
+    await enrol(node, file)
     return Channel.from_url(node.url, ssl=credentials_of(file)[1])
 
 

@@ -4,23 +4,19 @@ import asyncio
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitNode, TransactionInDoubt, actor
+from orbit_lite import OrbitNode, TransactionInDoubt, actor
 from orbit_lite.errors import AuthenticationError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.signing.tools import can_sign
-from tests.helpers.bank import Balance
+from tests.helpers.bank import Funds
 from tests.node.security.callers import clients, settings
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 
 @actor("Payroll")
-class Payroll:
-    state: Balance
-
-    async def add(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
+class Payroll(Funds):
+    pass
 
 
 @actor("Rates")
@@ -30,14 +26,7 @@ class Rates:
 
 
 @actor("Cart")
-class Cart:
-    state: Balance
-    context: ActorContext
-
-    async def add(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
-
+class Cart(Funds):
     async def tip(self, cents: int) -> int:
         return await self.context.actor(Payroll, "firm").add(cents)
 

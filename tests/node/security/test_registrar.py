@@ -9,34 +9,17 @@ import pytest
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OverloadedError, ParseError
 from orbit_lite.model import Identity, NodeId, Role
-from orbit_lite.node.security.record import INVITED, MACHINE, Enrol, SecurityRecord, Trust, encode
+from orbit_lite.node.security.record import INVITED, Enrol, Trust, encode
 from orbit_lite.node.security.registrar import Registrar
 from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.signing.tools import can_sign
+from tests.node.security.stand_in import Log
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 NOW = 1_900_000_000  # later than any run, since the authority must not have expired
-
-
-class Log:
-    """A log of one node, that applies each entry at once."""
-
-    def __init__(self) -> None:
-        self.record = SecurityRecord()
-        self.entries = 0
-        self.leader_answers = asyncio.Event()
-        self.leader_answers.set()
-
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
-        assert machine == MACHINE
-        self.entries += 1
-        return self.record.apply(self.entries, data)
-
-    async def read(self, timeout: float | None = None) -> None:
-        await self.leader_answers.wait()
 
 
 class Office:

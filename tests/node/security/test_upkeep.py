@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.errors import ConnectError
 from orbit_lite.model import Identity, NodeId
-from orbit_lite.node.security.record import INVITED, SecurityRecord
+from orbit_lite.node.security.record import INVITED
 from orbit_lite.node.security.registrar import Registrar
 from orbit_lite.node.security.upkeep import Upkeep, renewal_time
 from orbit_lite.rpc import ConnectionPool
@@ -20,23 +20,11 @@ from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.credentials import _hosts_in
 from orbit_lite.security.signing.tools import can_sign
+from tests.node.security.stand_in import Log
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 NOW, DAY = 1_900_000_000, 86_400
-
-
-class Log:
-    """A log of one node, that applies each entry at once."""
-
-    def __init__(self) -> None:
-        self.record = SecurityRecord()
-
-    async def propose(self, machine: str, data: bytes, *, timeout: float | None = None) -> bytes:
-        return self.record.apply(0, data)
-
-    async def read(self, timeout: float | None = None) -> None:
-        return None
 
 
 class Node:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import shutil
-import socket
 from pathlib import Path
 
 import pytest
@@ -16,12 +15,11 @@ BANK = ("orbit_lite.cli.demo.bank",)
 
 
 @pytest.fixture
-def port(tmp_path, monkeypatch):
+def port(free_port, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     for name in ("usual", "wrong"):
         (tmp_path / name).mkdir()
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
+    return free_port
 
 
 @pytest.fixture

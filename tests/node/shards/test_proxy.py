@@ -18,37 +18,32 @@ from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.proxy import Proxy
 from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
+from tests.helpers.systems import FixedHomes
 
 pytestmark = pytest.mark.quick
 
 NODE, ACTOR = NodeId("a"), AddressableReference.of("Account", "x")
 
 
-class OneActor:
-    """A directory whose only actor lives on this node."""
+class OneActor(FixedHomes):
+    """A directory whose only actor lives on this node.
+
+    `refresh` returns at once. So whoever awaits it has all earlier messages.
+    """
 
     def __init__(self) -> None:
+        super().__init__(NODE)
         self.lease_ends = math.inf
-        self.epoch = 1
         self.asked, self.cancelled = asyncio.Event(), asyncio.Event()
+
+    def home_of(self, reference: AddressableReference) -> NodeId:
+        return NODE
 
     def permit(self) -> int:
         return self.epoch
 
-    def epoch_of(self, reference: AddressableReference) -> int:
-        return self.epoch
-
-    def known_home(self, reference: AddressableReference) -> NodeId:
-        return NODE
-
-    async def resolve_addressable(self, reference: AddressableReference) -> NodeId:
-        return NODE
-
     async def release(self, reference: AddressableReference, epoch: int) -> None:
         self.epoch += 1
-
-    async def refresh(self) -> None:
-        """Return at once. So whoever awaits it has all earlier messages."""
 
     async def resolve_node(self, node_id: NodeId) -> None:
         self.asked.set()

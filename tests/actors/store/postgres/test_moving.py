@@ -14,11 +14,10 @@ from orbit_lite.errors import CommitRefused, StateUnavailable, UniqueViolation
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet, Life
 from orbit_lite.model.rows import IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
+from tests.actors.store.changes import ALICE
 
 if TYPE_CHECKING:
     pass
-
-ALICE = AddressableReference.of("Account", "alice")
 
 
 class Dying(RecordsMachine):

@@ -20,7 +20,7 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.records import ChangeSet
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_proto.orbit import lite
-from tests.actors.store.postgres.changes import A_ROW, ALICE, CITY, fateful_change, save, tidy
+from tests.actors.store.changes import A_ROW, ALICE, CITY, fateful_change, save, tidy
 from tests.helpers.pgbouncer import pooling
 from tests.helpers.postgres import role_for
 from tests.helpers.waiting import until

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -46,12 +45,6 @@ def _new_world(monkeypatch: pytest.MonkeyPatch) -> None:
     hurry(monkeypatch)
     world.events.clear()
     world.may_go_on = False
-
-
-@pytest.fixture
-async def link(database_url: str) -> AsyncIterator[Link]:
-    async with Link(database_url) as link:
-        yield link
 
 
 @actor("Till", invocation_timeout=2)

@@ -10,19 +10,12 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.rows import GetActors, IndexKey, SpaceChange
 from orbit_proto.orbit import lite
-from tests.actors.store.postgres.changes import A_ROW, ALICE, BOB, LATE, account, save
-from tests.actors.store.postgres.faults import Link
+from tests.actors.store.changes import A_ROW, ALICE, BOB, LATE, account, save
 
 pytestmark = pytest.mark.same_everywhere
 
 #: Two megabytes and one more state, in hexadecimal.
 LARGEST_REPLY = 5_000_000
-
-
-@pytest.fixture
-async def link(database_url):
-    async with Link(database_url) as link:
-        yield link
 
 
 @pytest.mark.parametrize("spaces", [{}, A_ROW], ids=["schema 1", "schema 2"])

@@ -19,7 +19,7 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.rows import GetActors, GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from releases import EARLIER
-from tests.actors.store.postgres.changes import A_ROW, ALICE, BOB, CITY, account, change, save, then, tidy
+from tests.actors.store.changes import A_ROW, ALICE, BOB, CITY, account, change, save, then, tidy
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -8,7 +8,7 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import Change, ChangeSet
 from orbit_lite.model.rows import SpaceChange
-from tests.actors.store.postgres.changes import A_ROW, ALICE, BOB, LATE, save, then
+from tests.actors.store.changes import A_ROW, ALICE, BOB, LATE, save, then
 
 pytestmark = pytest.mark.same_everywhere
 

@@ -21,7 +21,7 @@ from orbit_lite.model import LaterCall
 from orbit_lite.model.records import ChangeSet, TransactionEnd
 from orbit_lite.testing.postgres import LocalPostgres
 from orbit_proto.orbit import lite
-from tests.actors.store.postgres.changes import ALICE, fateful_change
+from tests.actors.store.changes import ALICE, fateful_change
 
 if TYPE_CHECKING:
     pass

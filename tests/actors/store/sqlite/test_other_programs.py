@@ -7,22 +7,13 @@ from contextlib import closing, suppress
 
 import pytest
 
-from orbit_lite import OrbitError, OrbitNode, actor
+from orbit_lite import OrbitError, OrbitNode
 from orbit_lite.actors.store import machine
 from orbit_lite.actors.store.sqlite import tables
 from orbit_lite.actors.store.sqlite.checking import check_records
 from orbit_lite.actors.store.sqlite.opening import ASIDE, FILE, open_tables
 from orbit_lite.raft import StoreLocked
-from tests.helpers.counter import Count
-
-
-@actor("Page")
-class Page:
-    state: Count
-
-    async def visit(self) -> int:
-        self.state.value += 1
-        return self.state.value
+from tests.helpers.counter import Counter
 
 
 @pytest.fixture(autouse=True)
@@ -50,12 +41,12 @@ def test_the_tables_of_analyze_are_no_damage_and_any_other_is_named(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [FILE, "raft.db"])
 async def test_a_start_that_a_lock_outlasts_names_that_cause(tmp_path, name):
-    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Page]):
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Counter]):
         pass
     with closing(sqlite3.connect(next(tmp_path.rglob(name)), isolation_level=None)) as database:
         database.executescript("PRAGMA locking_mode=EXCLUSIVE; BEGIN EXCLUSIVE")
         with pytest.raises(StoreLocked, match=f"{name} is open in another program: database is locked$"):
-            OrbitNode(port=0, data_dir=tmp_path, actors=[Page])
+            OrbitNode(port=0, data_dir=tmp_path, actors=[Counter])
 
 
 def test_a_lock_only_postpones_an_erasure(tmp_path):
@@ -68,41 +59,41 @@ def test_a_lock_only_postpones_an_erasure(tmp_path):
 
 @pytest.mark.parametrize("lets_go", [True, False])
 async def test_a_lock_only_delays_a_node_and_does_not_keep_it_from_stopping(tmp_path, caplog, lets_go):
-    node = OrbitNode(port=0, data_dir=tmp_path, actors=[Page])
+    node = OrbitNode(port=0, data_dir=tmp_path, actors=[Counter])
     await node.start()
     with browser(tmp_path) as database:
         try:
             database.execute("BEGIN IMMEDIATE")
-            page = node.actor(Page, "home")
-            count = await page.visit()
+            counter = node.actor(Counter, "home")
+            count = await counter.add()
             while "another program has locked" not in caplog.text:
-                count = await page.visit()
+                count = await counter.add()
                 await asyncio.sleep(0.01)
             if lets_go:
                 database.execute("ROLLBACK")
-            assert await page.visit() == count + 1
+            assert await counter.add() == count + 1
         finally:
             with suppress(*() if lets_go else [OrbitError]):
                 await node.stop()
-    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Page]) as node:
-        assert await node.actor(Page, "home").visit() == count + 2
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Counter]) as node:
+        assert await node.actor(Counter, "home").add() == count + 2
 
 
 async def test_a_full_buffer_under_a_lock_delays_the_calls_and_not_the_event_loop(tmp_path, monkeypatch):
     monkeypatch.setattr(machine, "_BACKLOG_BYTES", 1)
     monkeypatch.setattr(machine, "_BACKLOG_PATIENCE", 0)
     monkeypatch.setattr(machine, "_MOST_BYTES", 20_000)
-    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Page]) as node:
+    async with OrbitNode(port=0, data_dir=tmp_path, actors=[Counter]) as node:
         with closing(sqlite3.connect(next(tmp_path.rglob(FILE)), timeout=30, check_same_thread=False)) as database:
             database.execute("BEGIN IMMEDIATE")
             rescue = threading.Timer(20, database.rollback)  # of a blocked loop
             rescue.start()
             for key in range(1000):
-                visit = asyncio.ensure_future(node.actor(Page, key).visit())
-                await asyncio.wait([visit], timeout=0.5)
-                if not (visit.done() and database.in_transaction):
+                adding = asyncio.ensure_future(node.actor(Counter, key).add())
+                await asyncio.wait([adding], timeout=0.5)
+                if not (adding.done() and database.in_transaction):
                     break
             rescue.cancel()
             assert database.in_transaction
-            assert not visit.done()
-        assert await visit == 1
+            assert not adding.done()
+        assert await adding == 1

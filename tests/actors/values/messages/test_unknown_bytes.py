@@ -17,7 +17,7 @@ from orbit_lite import ActorContext, DurableDict, OrbitClient, OrbitNode, actor,
 from orbit_lite.actors.admin.setting import with_fields
 from orbit_lite.actors.idempotency import keyed_id
 from orbit_lite.actors.model.json_values import json_copy, parse_result, render_json
-from orbit_lite.actors.state import StateCodec, state_type
+from orbit_lite.actors.state import StateCodec
 from orbit_lite.actors.transactions.fingerprints import Fingerprints
 from orbit_lite.actors.values.arguments import parse_arguments, render_arguments
 from orbit_lite.actors.values.changes.stamps import on_doubt
@@ -29,6 +29,8 @@ from orbit_lite.testing import MemoryNode, virtual_time
 from orbit_lite.testing.strategies import protos
 from orbit_proto.orbit import lite
 from orbit_proto.orbit.shared import AddressableReferenceProto
+from tests.actors.saved_states import states_of
+from tests.helpers.waiting import until
 
 
 def message_class(**fields):
@@ -55,10 +57,6 @@ SENT = bytes(Newer(path="app", checksum="c0ffee"))
 
 def older(**fields):
     return Older.FromString(bytes(Newer(**fields)))
-
-
-def states_of(cls, *upgrades):
-    return state_type(type("Holder", (), {"__annotations__": {"state": cls}}), upgrades)
 
 
 def shelf_of(cls):
@@ -404,8 +402,7 @@ async def test_methods_get_and_give_them_once_the_upgrade_is_finished(is_finishe
         seen["local result"] = bytes(await node.actor(Source, "a").get())
         seen["result of an idle actor"] = bytes(await client.actor(Source, "a").get())
         [seen["stream"]] = [bytes(value) async for value in client.actor(Source, "a").each()]
-        while len(seen) < 7:  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+        await until(lambda: len(seen) >= 7)
     assert seen == dict.fromkeys(seen, SENT if is_finished else bytes(Older(path="app")))
 
 

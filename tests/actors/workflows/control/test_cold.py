@@ -30,6 +30,7 @@ from orbit_lite.model import json as strict_json
 from orbit_lite.model.identifiers import _referred_once
 from orbit_lite.model.records import UNCLAIMED, Change, ChangeSet
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
 
@@ -278,10 +279,6 @@ async def test_postgresql_needs_one_activation_for_a_run_too(database_url, activ
         async def run(self, waits: bool) -> int:
             return await self.context.wait("never") if waits else 7
 
-    async def until(condition):
-        while not await condition():  # noqa: ASYNC110  # nothing tells of these
-            await asyncio.sleep(0.05)
-
     async def is_long():
         return node.actors._workflows.engine.batcher.long_queues
 
@@ -293,14 +290,14 @@ async def test_postgresql_needs_one_activation_for_a_run_too(database_url, activ
 
     async with OrbitNode(port=0, bind="127.0.0.1", state=database_url, actors=[Brief]) as node:
         ahead = [await node.launch(node.actor(Brief, key).run, True) for key in (1, 2)]
-        await until(is_long)
+        await until(is_long, every=0.05)
         run = await node.launch(node.actor(Brief, "a").run, False)
         assert not activations["a"]
         for other in ahead:
             await other.terminate()
-        await until(has_run)
+        await until(has_run, every=0.05)
         assert await run.result() == 7
-        await until(is_deleted)
+        await until(is_deleted, every=0.05)
         assert (activations["a"], await node.actors._shared.records.recorded(run.actor)) == (1, [])
 
 

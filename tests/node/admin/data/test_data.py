@@ -31,6 +31,7 @@ from orbit_lite.cli.data.transfer import import_file
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
 from orbit_lite.node.admin.data import fences as _fences
 from orbit_proto.orbit import lite
+from tests.helpers.waiting import until_status
 
 
 @dataclass
@@ -238,8 +239,7 @@ async def test_an_export_brings_back_states_rows_calls_and_runs(start, store, im
     await ann.fill("ann@x", 5)
     await nodes[0].actor(Saver, "é" * 1000).fill("long@x", 1)
     run = await nodes[0].launch(ann.approve, id="r1")
-    while await run.status() != "waiting":  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until_status(run, "waiting")
     lines = await exported(nodes[-1])
     assert (len(lines) > 4) == (part_bytes == 400)
 

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-import http.client
 import json
 import time
-from urllib.parse import urlencode, urlsplit
 
 import pytest
 
@@ -14,6 +11,7 @@ from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflo
 from orbit_lite.model import Identity, Role
 from orbit_lite.node.admin.status.activity import ActivityClient
 from orbit_lite.security.signing.tools import can_sign
+from tests.node.admin.page.visitor import post
 
 TOKENS = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
 RUN = {"actor": "Vault:s:a", "id": "one"}
@@ -51,19 +49,6 @@ class Report:
     @workflow(every="24h")
     async def nightly(self) -> None:
         pass
-
-
-async def post(node, path, request, token=""):
-    def send():
-        connection = http.client.HTTPConnection(urlsplit(node.http_url).netloc)
-        try:
-            connection.request("POST", f"{path}?{urlencode(request)}", headers={"authorization": f"Bearer {token}"})
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
-        finally:
-            connection.close()
-
-    return await asyncio.to_thread(send)
 
 
 async def fail(node, code):

@@ -1,10 +1,13 @@
 """A person in front of the admin page."""
 
 import asyncio
+import http.client
 import json
 import subprocess
 import sys
 import time
+from contextlib import closing
+from urllib.parse import urlencode, urlsplit
 
 #: Seconds for which a visitor waits for something to appear.
 PATIENCE = 90
@@ -14,6 +17,20 @@ def shell_words(command):
     program = "import json, sys; print(json.dumps(sys.argv[1:]))"
     shell = ["bash", "-c", f'"$0" -X utf8 -S -c "$1" {command}', sys.executable, program]
     return json.loads(subprocess.run(shell, check=True, capture_output=True).stdout)
+
+
+async def post(node, path, request, token="", *, in_body=False):
+    """Send a request without a browser, as a query or in the body. Return the answer's status and text."""
+    fields = urlencode(request)
+    target, body = (path, fields) if in_body else (f"{path}?{fields}", None)
+
+    def send():
+        with closing(http.client.HTTPConnection(urlsplit(node.http_url).netloc)) as connection:
+            connection.request("POST", target, body, {"authorization": f"Bearer {token}"})
+            answer = connection.getresponse()
+            return answer.status, answer.read().decode()
+
+    return await asyncio.to_thread(send)
 
 
 class Visitor:

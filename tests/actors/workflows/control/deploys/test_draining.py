@@ -9,6 +9,7 @@ from orbit_lite import OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.actors import ActorConfig
 from orbit_lite.errors import DrainingError
 from tests.helpers.counter import Count
+from tests.helpers.nodes import store_settings
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.real_loop
@@ -57,8 +58,7 @@ def settings(request, tmp_path):
     if request.param == "postgres":
         url = request.getfixturevalue("database_url")
         return {"port": 0, "actors": [Jobs], "state": url, "directory": url}
-    shards = {"shards": 2, "shard_carrier": "thread"} if request.param == "shards" else {}
-    return {"port": 0, "actors": [Jobs], "data_dir": tmp_path, **shards}
+    return {"port": 0, "actors": [Jobs], **store_settings(request, request.param, tmp_path)}
 
 
 async def begin_drain(node):

@@ -1,4 +1,4 @@
-"""Changes of accounts, which the tests save in a real PostgreSQL."""
+"""Changes of accounts, which the tests save through a journal."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ ALICE, BOB = account("alice"), account("bob")
 
 
 async def change(journal, actor, state=b"1", **more):
+    """Claim an actor, and return its next change."""
     life = await journal.claim(actor)
     return Change(actor, life.epoch, life.version, life.version + 1, state, **more)
 
@@ -46,5 +47,4 @@ LATE = 1 << 45
 
 
 async def fateful_change(journal: Journal, **more: Any) -> ChangeSet:
-    life = await journal.claim(ALICE)
-    return ChangeSet([Change(ALICE, life.epoch, life.version, life.version + 1, b"fateful", **more)])
+    return ChangeSet([await change(journal, ALICE, b"fateful", **more)])
