@@ -13,6 +13,7 @@ import pytest
 
 from orbit_lite._base.fast import FAST
 from orbit_lite._base.runtime.stacks import READS_OTHER_THREADS
+from orbit_lite.security.signing.tools import can_sign
 
 _IS_WINDOWS = sys.platform == "win32"
 _HAS_DJANGO_6 = any(int(found.version.partition(".")[0]) >= 6 for found in distributions(name="django"))
@@ -40,6 +41,7 @@ unix_sockets = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="this P
 zstd = pytest.mark.skipif(find_spec("_zstd") is None, reason="this Python has no zstd")
 ipv6 = pytest.mark.skipif(not _has_ipv6(), reason="loopback has no IPv6")
 posix_files = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no modes, owners, FIFOs or links for every user")
+signing = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 shell = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no POSIX shell, and no pseudo-terminals")
 limits = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no limits of resources to read or set")
 linux = pytest.mark.skipif(sys.platform != "linux", reason="it uses /proc, or something else that only Linux has")

@@ -8,7 +8,7 @@ import pytest
 from orbit_lite import OrbitNode, actor
 from orbit_lite.actors.admin.standstill import _retry_command
 from orbit_lite.model import AddressableReference, KeyKind
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.helpers.counter import Count
 
 
@@ -74,7 +74,7 @@ def test_one_doubtful_key_in_a_file_starts_no_run(orbit, node, tmp_path):
     assert (told.status, told.out) == (2, "")
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_a_type_that_declares_its_kind_needs_no_option_even_from_a_client(orbit, tmp_path):
     async def ask(*words):
         return await asyncio.to_thread(orbit, *words, "-e", node.url)

@@ -15,9 +15,9 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.node.security.clusters import remember
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 NOW = 1_900_000_000
 NODE, OTHER = "https://10.0.0.1:50051", "https://10.0.0.2:50051"

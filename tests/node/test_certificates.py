@@ -31,12 +31,10 @@ from orbit_lite.security import ClusterCredentials
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 from orbit_proto.orbit.lite import GetStatusRequest, NodeAdminStub
+from tests import needs
 from tests.helpers.waiting import until
-
-signs = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 TOKEN = f"ORB1-{'a' * 52}-{'b' * 26}"
 OUTSIDE = "10.0.0.1"
@@ -98,7 +96,7 @@ def test_no_setting_shows_the_secret_of_a_token() -> None:
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_programs_form_a_cluster_by_a_token(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True, "cluster_id": "shop"}
     async with OrbitNode(new_cluster=True, data_dir=tmp_path / "1", node_id="node-1", **settings) as first:
@@ -109,7 +107,7 @@ async def test_programs_form_a_cluster_by_a_token(tmp_path: Path) -> None:
             assert ClusterFile.read(tmp_path / "2" / "cluster.pem").identity.node_id == second.node_id
 
 
-@signs
+@needs.signing
 async def test_a_token_of_another_cluster_says_which_option_is_missing(tmp_path: Path) -> None:
     async with OrbitNode(new_cluster=True, data_dir=tmp_path / "1", port=0, secure=True, cluster_id="shop") as first:
         second = OrbitNode(join=[await first.invite()], data_dir=tmp_path / "2", port=0)
@@ -118,7 +116,7 @@ async def test_a_token_of_another_cluster_says_which_option_is_missing(tmp_path:
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_node_that_was_not_invited_as_a_voter_gets_no_vote_and_no_authority(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True}
     async with (
@@ -135,7 +133,7 @@ async def test_a_node_that_was_not_invited_as_a_voter_gets_no_vote_and_no_author
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_node_that_goes_on_alone_in_a_new_cluster_lets_others_in(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "node_id": "node-1", "data_dir": tmp_path / "1", "secure": True}
     async with OrbitNode(new_cluster=True, **settings):
@@ -182,7 +180,7 @@ def authorities_of(node: OrbitNode) -> frozenset[object]:
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_node_joins_by_a_file_that_says_everything(founder: OrbitNode, tmp_path: Path) -> None:
     operator = await credentials(founder, tmp_path / "ann.pem", "operator")
     async with ConnectionPool(ssl=operator) as pool:
@@ -196,7 +194,7 @@ async def test_a_node_joins_by_a_file_that_says_everything(founder: OrbitNode, t
         assert node.certificates.standing is Standing.MEMBER, "the second start finds its own file"
 
 
-@signs
+@needs.signing
 async def test_who_revokes_its_own_certificate_is_told_so_and_then_shut_out(founder: OrbitNode, tmp_path: Path) -> None:
     shown = await credentials(founder, tmp_path / "ann.pem", "operator")
     async with ConnectionPool(ssl=shown) as pool:
@@ -206,7 +204,7 @@ async def test_who_revokes_its_own_certificate_is_told_so_and_then_shut_out(foun
             await client.revoke("ann")
 
 
-@signs
+@needs.signing
 async def test_a_name_that_begins_like_a_token_can_be_revoked(founder: OrbitNode, tmp_path: Path) -> None:
     shown = await credentials(founder, tmp_path / "ORB1-shop.pem", "operator")
     async with ConnectionPool(ssl=shown) as pool:
@@ -217,7 +215,7 @@ async def test_a_name_that_begins_like_a_token_can_be_revoked(founder: OrbitNode
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNode, tmp_path: Path) -> None:
     shown = await credentials(founder, tmp_path / "ann.pem", "operator")
     settings: dict[str, Any] = {"port": 0, "secure": True, "node_id": "stolen", "drain_timeout": 0.1}
@@ -239,7 +237,7 @@ async def test_a_leader_sends_no_more_entries_to_a_revoked_node(founder: OrbitNo
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_calls_end_well_when_the_old_authority_goes(
     founder: OrbitNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -266,7 +264,7 @@ async def test_calls_end_well_when_the_old_authority_goes(
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_after_a_refusal_the_folder_serves_for_a_new_cluster(founder: OrbitNode, tmp_path: Path) -> None:
     wrong = (await founder.invite()).replace("-", "-a", 2).replace("-a", "-", 1)
     settings: dict[str, Any] = {"data_dir": tmp_path / "2", "node_id": "node-2", "port": 0, "secure": True}
@@ -276,7 +274,7 @@ async def test_after_a_refusal_the_folder_serves_for_a_new_cluster(founder: Orbi
         assert node.certificates.standing is Standing.FOUNDER
 
 
-@signs
+@needs.signing
 async def test_a_node_that_missed_a_new_authority_comes_back_by_a_token(founder: OrbitNode, tmp_path: Path) -> None:
     file = Authority.found(1_900_000_000).issue(
         Identity.of_node("default", NodeId("node-2")), serial=1, now=1_900_000_000, life=86_400
@@ -287,7 +285,7 @@ async def test_a_node_that_missed_a_new_authority_comes_back_by_a_token(founder:
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_cluster_that_was_off_for_long_starts_again(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True, "data_dir": tmp_path, "node_id": "node-1"}
     async with OrbitNode(new_cluster=True, **settings):
@@ -305,7 +303,7 @@ async def test_a_cluster_that_was_off_for_long_starts_again(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_node_that_was_away_too_long_comes_back_by_a_token(tmp_path: Path) -> None:
     settings: dict[str, Any] = {"port": 0, "secure": True}
     async with OrbitNode(new_cluster=True, data_dir=tmp_path / "1", node_id="node-1", **settings) as first:
@@ -319,7 +317,7 @@ async def test_a_node_that_was_away_too_long_comes_back_by_a_token(tmp_path: Pat
         assert Certificates(replace(config, join=()), NodeId("node-2")).standing is Standing.MEMBER
 
 
-@signs
+@needs.signing
 async def test_a_probe_without_tls_learns_whether_the_node_is_healthy_and_nothing_else(founder: OrbitNode) -> None:
     """Kubernetes' probes speak no TLS."""
     async with Channel("127.0.0.1", founder.port) as channel:
@@ -330,7 +328,7 @@ async def test_a_probe_without_tls_learns_whether_the_node_is_healthy_and_nothin
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_node_restarts_with_its_first_command_after_the_ca_was_rotated(
     founder: OrbitNode, tmp_path: Path
 ) -> None:
@@ -343,7 +341,7 @@ async def test_a_node_restarts_with_its_first_command_after_the_ca_was_rotated(
         assert second.certificates.standing is Standing.MEMBER
 
 
-@signs
+@needs.signing
 async def test_a_node_keeps_its_addresses_when_an_operator_renews_its_file(founder: OrbitNode) -> None:
     await founder.invite()
     file = founder.certificates.file
@@ -357,7 +355,7 @@ async def test_a_node_keeps_its_addresses_when_an_operator_renews_its_file(found
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 async def test_a_client_that_missed_two_rotations_can_still_connect(founder: OrbitNode, tmp_path: Path) -> None:
     operator = await credentials(founder, tmp_path / "ann.pem", "operator")
     async with ConnectionPool(ssl=operator) as pool:
@@ -373,7 +371,7 @@ async def test_a_client_that_missed_two_rotations_can_still_connect(founder: Orb
 
 
 @pytest.mark.slow
-@signs
+@needs.signing
 @pytest.mark.parametrize("is_applied", [False, True])
 async def test_a_change_of_certificates_counts_once_if_the_leader_leaves_it_unanswered(
     founder, tmp_path, monkeypatch, is_applied

@@ -10,13 +10,13 @@ from urllib.request import urlopen
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 
 uvloop = pytest.importorskip("uvloop")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 def test_a_node_has_tls_shards_an_admin_port_and_signals(tmp_path):
     async def shards_at(url):
         async with OrbitClient(url, cluster_file=tmp_path / "cluster.pem") as client:

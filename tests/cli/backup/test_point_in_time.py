@@ -17,7 +17,6 @@ from orbit_lite import OrbitClient
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ParseError
 from orbit_lite.node.backup.until import Until
-from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 from tests.cli.program import first_line
 
@@ -197,7 +196,7 @@ def text(unix_ms):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, reserve_port, tmp_path):
     bank, ports = Bank(start, orbit, tmp_path), {name: reserve_port() for name in ("n1", "n2", "n3")}
     at = {name: ("--endpoint", f"https://127.0.0.1:{port}") for name, port in ports.items()}
@@ -269,7 +268,7 @@ def test_a_destroyed_bank_comes_back_as_it_was_at_chosen_moments(start, orbit, r
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 def test_a_moment_before_a_rotation_admits_the_clients_of_today(start, orbit, reserve_port, tmp_path):
     bank, port = Bank(start, orbit, tmp_path), reserve_port()
     founder = ("--cluster-file", tmp_path / "n1" / "cluster.pem", "--endpoint", f"https://127.0.0.1:{port}")

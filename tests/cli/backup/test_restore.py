@@ -17,13 +17,13 @@ from orbit_lite.node.backup import keys as _keys
 from orbit_lite.raft import StoreFailed
 from orbit_lite.rpc import Channel
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import fingerprint
 from orbit_proto.orbit import lite
+from tests import needs
 from tests.helpers.bank import Balance
 from tests.helpers.waiting import until
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 
 CLOSED = set()

@@ -11,13 +11,12 @@ from typing import Any
 import pytest
 
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(240),
-    pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"),
+    needs.signing,
     needs.loopback_addresses,
 ]
 

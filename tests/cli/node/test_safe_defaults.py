@@ -10,7 +10,6 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.errors import OrbitError
-from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 from tests.helpers.counter import Counter
 
@@ -94,7 +93,7 @@ async def test_a_type_that_is_registered_later_is_refused_each_time():
 @pytest.mark.slow
 @needs.shell
 @needs.loopback_addresses
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_an_invitation_is_printed_only_on_a_terminal(tmp_path, is_terminal):
     command = [sys.executable, "-m", "orbit_lite", *SERVE, "--new-cluster", "--bind", "127.0.0.2"]

@@ -17,7 +17,6 @@ import pytest
 from orbit_lite import OrbitNode
 from orbit_lite.node.security.clusters import remember
 from orbit_lite.security import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
 from tests import needs
 from tests.cli.program import Orbit, Start
 
@@ -127,7 +126,7 @@ def test_a_taken_port_is_named(start: Start) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_a_local_node_joins_through_the_one_that_it_names_while_others_are_down(
     start: Start, tmp_path: Path
 ) -> None:

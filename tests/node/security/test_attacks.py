@@ -28,12 +28,12 @@ from orbit_lite.node.security.record import Invite, encode
 from orbit_lite.rpc import Channel
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageRequest, TransactionServiceStub
+from tests import needs
 from tests.node.security.callers import enrol
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 ONLY_BALANCE = SecurityConfig(allow=(Rule(actor="Account", methods=frozenset({"balance"})),))
 

@@ -11,10 +11,10 @@ from orbit_lite.errors import AuthenticationError, ConnectError
 from orbit_lite.node import OrbitNode
 from orbit_lite.node.security.enrolment import join
 from orbit_lite.security.authority import Authority
-from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.security.tokens import JoinToken
+from tests import needs
 
-pytestmark = [pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"), pytest.mark.quick]
+pytestmark = [needs.signing, pytest.mark.quick]
 
 
 @pytest.fixture

@@ -7,11 +7,11 @@ import pytest
 from orbit_lite import OrbitNode, TransactionInDoubt, actor
 from orbit_lite.errors import AuthenticationError
 from orbit_lite.model import Identity, Role
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.helpers.bank import Funds
 from tests.node.security.callers import clients, settings
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 
 @actor("Payroll")

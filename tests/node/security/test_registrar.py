@@ -14,10 +14,10 @@ from orbit_lite.node.security.registrar import Registrar
 from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.node.security.stand_in import Log
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 NOW = 1_900_000_000  # later than any run, since the authority must not have expired
 

@@ -17,10 +17,10 @@ from orbit_lite.node.security.clusters import credentials_of
 from orbit_lite.node.security.enrolment import EnrolmentClient
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.node.security.callers import enrol
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 DAY = 86_400
 

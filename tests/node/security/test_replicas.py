@@ -13,11 +13,11 @@ from orbit_lite.node.security.clusters import credentials_of
 from orbit_lite.node.security.replicas import create_files
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security import ClusterFile
-from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
+from tests import needs
 from tests.helpers.nodes import ready
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 
 @pytest.fixture

@@ -21,12 +21,12 @@ from orbit_lite.node.admin.page import application
 from orbit_lite.node.admin.status.diagnosis import DiagnosisClient
 from orbit_lite.rpc import Cardinality, Channel, current_call
 from orbit_lite.security.permissions import METHODS
-from orbit_lite.security.signing.tools import can_sign
 from orbit_lite.services.connection.stream import InvocationStream
 from orbit_proto.orbit import lite
+from tests import needs
 from tests.node.security.callers import RULES, clients, settings, trusting
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 
 @dataclass

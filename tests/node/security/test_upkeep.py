@@ -19,10 +19,10 @@ from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.credentials import _hosts_in
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.node.security.stand_in import Log
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = needs.signing
 
 NOW, DAY = 1_900_000_000, 86_400
 

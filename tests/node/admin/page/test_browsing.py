@@ -5,13 +5,11 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-import pytest
-
 from orbit_lite import OrbitNode, actor
 from orbit_lite.actors.admin.audit import audit_page
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.node.admin.page.visitor import post
 
 
@@ -44,7 +42,7 @@ async def test_a_node_without_tokens_shows_nothing():
         assert [(await ask(node, "operator", request))[0] for request in (SHOW, CALL)] == [403, 403]
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_only_operators_see_actors_and_the_rules_limit_their_calls(tmp_path, tokens):
     settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get}
     settings["security"] = SecurityConfig(allow=[Rule(actor="Safe", methods=frozenset({"read"}))])

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Int32Key, NoKey, Role
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.helpers.bank import Balance
 from tests.helpers.browser import CHROMIUM, Browser
 from tests.node.admin.page.visitor import Visitor
@@ -15,7 +15,7 @@ from tests.node.admin.page.visitor import Visitor
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed"),
-    pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"),
+    needs.signing,
 ]
 
 #: The seconds between two clicks, and the number that the system gives the second one. Two taps may both be first.

@@ -14,7 +14,7 @@ import pytest
 
 from orbit_lite import ActorContext, DurableDict, DurableList, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.rpc import current_call
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.helpers import browser
 from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import EVIL
@@ -92,7 +92,7 @@ def test_a_list_shows_equal_rows_once_each_however_often_it_is_drawn() -> None:
         )
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_only_an_operator_moves_the_leadership_from_the_page(tmp_path: Path, tokens) -> None:
     def node(name: str, **settings: Any) -> OrbitNode:
         return OrbitNode(node_id=name, port=0, data_dir=tmp_path / name, authenticate=tokens.get, **settings)
@@ -132,7 +132,7 @@ class Errand:
         return secret
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 @pytest.mark.parametrize("secure", [False, True])
 async def test_only_who_may_see_states_sees_runs_and_their_steps_as_text(tmp_path: Path, secure: bool, tokens) -> None:
     settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get} if secure else {}
@@ -216,7 +216,7 @@ class Diary:
         return f"{text} by {current_call().identity.name}"
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_an_operator_finds_an_actor_sees_its_data_as_text_and_calls_it(tmp_path: Path, tokens) -> None:
     settings = {"new_cluster": True, "secure": True, "authenticate": tokens.get}
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Diary], **settings) as node:

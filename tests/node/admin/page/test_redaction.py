@@ -15,13 +15,12 @@ from orbit_lite.node.admin.status.activity import NodeActivity
 from orbit_lite.node.admin.status.chronicle import Event
 from orbit_lite.node.admin.status.diagnosis import Stall
 from orbit_lite.node.admin.status.overview import ClusterState, WatchedMember, overview
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.helpers import browser
 from tests.node.admin.page.stand_in import Node, ask
 
 httpx = pytest.importorskip("httpx")
 
-needs_signing = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 
 KEY, CARD, LOGGED = "ann@example.com", "DE02-1203", "a secret in the log"
 
@@ -72,7 +71,7 @@ def secrets_in(text):
 
 
 @pytest.mark.slow
-@needs_signing
+@needs.signing
 @pytest.mark.parametrize("storage", ["raft", "postgresql"])
 async def test_only_a_valid_token_of_an_operator_shows_them(tmp_path, tokens, request, storage):
     state = await asyncio.to_thread(request.getfixturevalue, "database_url") if storage == "postgresql" else None
@@ -92,7 +91,7 @@ async def test_only_a_valid_token_of_an_operator_shows_them(tmp_path, tokens, re
             pass
 
 
-@needs_signing
+@needs.signing
 async def test_probes_give_the_cause_without_the_error(tmp_path, tokens, monkeypatch):
     async with troubled(tmp_path, tokens) as node:
         verdict = replace(node.readiness(), problems=(f"the state of actors is unavailable: {CARD}",), is_live=False)
@@ -132,7 +131,7 @@ def test_no_part_of_a_redacted_overview_has_them():
 
 
 @pytest.mark.slow
-@needs_signing
+@needs.signing
 @pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")
 async def test_the_page_shows_them_from_a_sign_in_until_the_token_is_revoked(tmp_path, tokens):
     def visit(url):

@@ -11,15 +11,14 @@ from orbit_lite import ActorContext, DurableList, InvocationFailed, OrbitNode, Q
 from orbit_lite.cli.main import main
 from orbit_lite.model import Identity, Role
 from orbit_lite.node.admin.page.actions import as_operator
-from orbit_lite.security.signing.tools import can_sign
 from orbit_proto.orbit import lite
+from tests import needs
 from tests.helpers.bank import Balance
 from tests.helpers.browser import CHROMIUM
 from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
-needs_tokens = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 needs_bash = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 
 TOKENS = {"operator": Identity("default", "ann", frozenset({Role.OPERATOR}))}
@@ -139,7 +138,7 @@ async def wait_for_parked(visitor, count):
     await visitor.wait(f"waiting.innerText.split('the post is closed').length - 1 === {count}")
 
 
-@needs_tokens
+@needs.signing
 async def test_an_operator_retries_one_parked_call_or_all_and_no_paused_run(visitor, outside, tmp_path):
     async with with_parked_calls_and_a_paused_run(outside, data_dir=tmp_path, **SECURE) as (node, run):
         await open_signed_in(visitor, node.http_url)
@@ -229,7 +228,7 @@ async def test_the_pages_command_moves_the_leadership(visitor, tmp_path):
 
 @needs_bash
 @pytest.mark.parametrize("is_from_run", [True, False], ids=["run", "overview"])
-@pytest.mark.parametrize("is_secure", [pytest.param(True, marks=needs_tokens), False], ids=["button", "command"])
+@pytest.mark.parametrize("is_secure", [pytest.param(True, marks=needs.signing), False], ids=["button", "command"])
 async def test_a_paused_queue_is_named_and_can_be_resumed(visitor, outside, tmp_path, is_secure, is_from_run):
     async with serve(data_dir=tmp_path, **(SECURE if is_secure else {})) as node:
         with as_operator(TOKENS["operator"], "/orbit.lite.Runs/ChangeQueue"):
@@ -252,7 +251,7 @@ async def test_a_paused_queue_is_named_and_can_be_resumed(visitor, outside, tmp_
         await visitor.wait("!/payrolls|Resume/.test(main.innerText)")
 
 
-@needs_tokens
+@needs.signing
 async def test_an_open_actor_follows_its_repairs(visitor, outside, tmp_path):
     outside.is_down = True
     async with serve(data_dir=tmp_path, **SECURE) as node:

@@ -16,13 +16,12 @@ from orbit_lite._base.system.shell import cmd_word
 from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Role
 from orbit_lite.model.actor_text import actor_to_text
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.helpers.browser import CHROMIUM
 from tests.helpers.waiting import until_status
 from tests.node.admin.page.visitor import shell_words
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="no Chromium is installed")]
-needs_tokens = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 needs_bash = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 
 EVIL = "<img src=x onerror=alert(1)>"
@@ -170,7 +169,7 @@ async def test_a_run_is_found_by_its_id_and_followed(visitor, tmp_path):
         await visitor.sees("#run-note", "unknown kind of key")
 
 
-@needs_tokens
+@needs.signing
 async def test_an_operator_sees_values_and_retries_resumes_and_cancels(visitor, tmp_path, monkeypatch):
     settings = {"port": 0, "http_port": 0, "data_dir": tmp_path, "actors": [Order], **SECURE}
     async with OrbitNode(**settings) as node:

@@ -10,7 +10,7 @@ import pytest
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Role
 from orbit_lite.node.admin.status.activity import ActivityClient
-from orbit_lite.security.signing.tools import can_sign
+from tests import needs
 from tests.node.admin.page.visitor import post
 
 TOKENS = {role.value: Identity("default", "ann", frozenset({role})) for role in Role}
@@ -67,7 +67,7 @@ async def test_a_node_without_tokens_shows_no_values_and_changes_no_run():
         assert (await post(node, "/runs", {**RUN, "before": "x"}))[0] == 400
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_only_operators_see_values_and_change_runs_and_the_log_names_them(tmp_path, caplog):
     settings = {"new_cluster": True, "secure": True, "authenticate": TOKENS.get}
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Vault], **settings) as node:
@@ -118,7 +118,7 @@ async def test_a_schedule_shows_its_next_time_however_many_calls_come_before_it(
     assert began < schedule["at"] <= time.time() + 86_400
 
 
-@pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+@needs.signing
 async def test_only_operators_repair_queues_and_calls_and_only_a_parked_call_is_retried(tmp_path):
     settings = {"new_cluster": True, "secure": True, "authenticate": TOKENS.get}
     async with OrbitNode(port=0, http_port=0, data_dir=tmp_path, actors=[Vault], **settings) as node:
