@@ -99,6 +99,8 @@ def join_short_texts(texts: list[str], heads: Sequence[str]) -> bytes | None:
         if not joined.isascii() or len(joined) >= _SHORT_TEXT * len(texts):
             return None
         for text in texts:
+            if type(text) is not str:  # a subclass may have a `len` or an `encode` of its own
+                return None
             parts.append(heads[len(text)])
             parts.append(text)
     except (TypeError, IndexError):
