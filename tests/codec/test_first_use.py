@@ -145,6 +145,13 @@ def test_an_unused_class_has_the_defaults_and_the_fields_of_a_dataclass(base):
     assert (lines.type, lines.default_factory) == ("list[Line]", list)
 
 
+def test_betterprotos_metadata_has_both_its_names(base):
+    module = new_module(base)
+    order = new_order(module)
+    assert order._betterproto_meta.sorted_field_names == tuple(first_use.FIELDS)
+    assert order._betterproto_meta is order._betterproto
+
+
 def test_an_option_that_this_release_does_not_know_fails_at_the_import():
     with pytest.raises(TypeError, match="shiny"):
         generated.field(1, "int32", shiny=True)
