@@ -5,7 +5,8 @@ anybody's class or from none, so only the server can see every guard. So its con
 the program imports it, since the import takes long. Services without a guard are passed on unchanged.
 
 betterproto imports two modules that it rarely needs, and that take a tenth of a short program's start. Python 3.15 is
-told to load them at their first use.
+told to load them at their first use. dateutil also loads with the first class that may need it, since the program may
+lose its files later.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import wraps
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -23,10 +25,11 @@ if TYPE_CHECKING:
 
 _SERVER = "grpclib.server"
 _BETTERPROTO = "betterproto"
+_DATEUTIL = "dateutil.parser"
 _WATCHED = (_SERVER, _BETTERPROTO) if sys.version_info >= (3, 15) else (_SERVER,)
 
 #: The first is for `betterproto.__version__`, and the second for times in the dicts of betterproto's own classes.
-_LATE_FOR_BETTERPROTO = ("betterproto._version", "dateutil.parser")
+_LATE_FOR_BETTERPROTO = ("betterproto._version", _DATEUTIL)
 
 
 def install() -> None:
@@ -77,6 +80,21 @@ class _Loader:
         self._loader.exec_module(module)
         if module.__name__ == _SERVER:
             _wrap_constructor(module)
+        else:
+            _load_dateutil_with_classes(module.Message)
+
+
+def _load_dateutil_with_classes(base: Any) -> None:
+    """Import dateutil when the program defines a message class with betterproto's fields, which ours do not have."""
+    from dataclasses import Field  # noqa: PLC0415  # slow to load, and betterproto has loaded it by now
+
+    def on_subclass(cls: Any, /, **keywords: object) -> None:
+        super(base, cls).__init_subclass__(**keywords)
+        if Field in map(type, vars(cls).values()) and not cls.__module__.startswith(("betterproto.", "orbit_lite.")):
+            with suppress(ImportError, OSError):  # the class may have no times
+                importlib.import_module(_DATEUTIL)
+
+    base.__init_subclass__ = classmethod(on_subclass)
 
 
 def _wrap_constructor(module: ModuleType) -> None:

@@ -7,28 +7,41 @@ import pytest
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 15), reason="older versions have no lazy imports")
 
-EVENT = """
+START = """
 import asyncio, dataclasses, datetime, sys
 from orbit_lite.rpc import BlockingChannel
-import betterproto
-@dataclasses.dataclass(eq=False, repr=False)
-class Event(betterproto.Message):
-    at: datetime.datetime = betterproto.message_field(1)
-def year():
-    return Event().from_dict({"at": "2026-01-02T03:04:05Z"}).at.year
+import betterproto, orbit_lite.codec
+from orbit_proto.grpc.health.v1 import HealthStub
+def event_class(base):
+    @dataclasses.dataclass(eq=False, repr=False)
+    class Event(base):
+        at: datetime.datetime = betterproto.message_field(1)
+    return Event
+def year(cls):
+    return cls().from_dict({"at": "2026-01-02T03:04:05Z"}).at.year
 """
 
 
 def printed_by(program):
-    return subprocess.check_output([sys.executable, "-c", EVENT + program], text=True).split()
+    return subprocess.check_output([sys.executable, "-c", START + program], text=True).split()
 
 
 def test_a_client_loads_no_dateutil_no_metadata_of_packages_and_no_multidict_until_it_needs_them():
     program = """
 print(*(name in sys.modules for name in ("dateutil", "importlib.metadata", "multidict")))
-print(year(), betterproto.__version__[0])
+print(year(event_class(betterproto.Message)), betterproto.__version__[0])
 """
     assert printed_by(program) == ["False", "False", "False", "2026", "2"]
+
+
+@pytest.mark.parametrize("base", ["betterproto.Message", "orbit_lite.codec.Message"])
+def test_a_class_that_is_defined_reads_times_without_an_import(base):
+    program = f"""
+cls = event_class({base})
+sys.meta_path.clear()
+print(year(cls))
+"""
+    assert printed_by(program) == ["2026"]
 
 
 @pytest.mark.parametrize("part", ["Server([])", "ConnectionPool()"])
@@ -38,7 +51,7 @@ import orbit_lite.rpc
 async def main():
     async with orbit_lite.rpc.{part}:
         sys.meta_path.clear()
-        print(year())
+        print(year(event_class(betterproto.Message)))
 asyncio.run(main())
 """
     assert printed_by(program) == ["2026"]
