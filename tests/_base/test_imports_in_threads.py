@@ -6,14 +6,13 @@ modules outside of it import the package itself first.
 """
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 import orbit_lite
 from orbit_lite._base.exports import EXPORTS
+from tests.helpers.programs import run_python
 
 ROOT = Path(orbit_lite.__file__).parent
 #: An import that runs with its module.
@@ -73,5 +72,4 @@ def test_each_module_enters_grpclib_through_the_same_submodule_as_betterproto():
     ],
 )
 def test_threads_that_begin_together_all_get_their_names(names):
-    done = subprocess.run([sys.executable, "-c", PROGRAM, *names.split()], capture_output=True, text=True, timeout=150)
-    assert done.returncode == 0, done.stderr
+    run_python("-c", PROGRAM, *names.split(), timeout=150)

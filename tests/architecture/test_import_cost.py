@@ -3,8 +3,6 @@
 Each part loads whole: see tests/_base/runtime/test_started_parts.py.
 """
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,6 +14,7 @@ from orbit_lite.cli.demo import bank as demo_bank
 from orbit_lite.node.services.actors import probes
 from orbit_lite.testing.ports import reserve
 from orbit_proto.orbit import lite
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.repeated(by="oldest")
 
@@ -63,7 +62,7 @@ cli django etcd directory.etcd grpcio node.shards node.testing testing node.admi
 def test_the_bank_of_the_demo_loads_only_the_parts_that_it_uses(tmp_path):
     bank = Path(demo_bank.__file__).read_text(encoding="utf-8").replace("OrbitNode(", "OrbitNode(port=0, ")
     (tmp_path / "bank.py").write_text(f"{bank}import sys; print(*sys.modules)", encoding="utf-8")
-    balance, *modules = subprocess.check_output([sys.executable, "bank.py"], cwd=tmp_path, text=True).split()
+    balance, *modules = run_python("bank.py", cwd=tmp_path).stdout.split()
     ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
     assert balance == "500"
     unused = [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))]
@@ -132,7 +131,7 @@ def test_the_messages_that_a_client_declares_itself_agree_with_the_schema(copy, 
 
 def test_the_package_of_djangos_migrations_can_be_imported_without_django():
     program = "import sys, orbit_lite.django.migrations; print('django' in sys.modules)"
-    assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "False"
+    assert run_python("-c", program).stdout.strip() == "False"
 
 
 #: What only `--workers`, `--reload`, `--http-port`, TLS, or Orbit-RS's protocols need.
@@ -169,8 +168,8 @@ async def services():
 loaded = set()
 """)
     with reserve() as reserved:
-        command = [sys.executable, "-m", "orbit_lite", "run", "app:services", "--grpc-port", str(reserved.port)]
-        lines = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60).splitlines()
+        arguments = ["-m", "orbit_lite", "run", "app:services", "--grpc-port", str(reserved.port)]
+        lines = run_python(*arguments, cwd=tmp_path, timeout=60).stdout.splitlines()
     (modules,) = [line.split() for line in lines if line.startswith("loaded:")]
     loaded = {name.removeprefix("orbit_lite") for name in modules}
     assert loaded & set(UNUSED_BY_RUN.split()) == set(), "run must import these only for the option that needs them"

@@ -8,38 +8,23 @@ import re
 import signal
 import sqlite3
 import stat
-import subprocess
 import sys
 import tempfile
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 import orbit_lite
-from orbit_lite import OrbitNode, actor
+from orbit_lite import OrbitNode
 from orbit_lite.actors.store.machine import RecordsMachine
 from orbit_lite.actors.store.sqlite import tables
 from orbit_lite.errors import ConfigurationError, ConnectError, IoError
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.storage import mark
 from orbit_proto.orbit import lite
-
-
-@dataclass
-class Count:
-    total: int = 0
-
-
-@actor("Counter")
-class Counter:
-    state: Count
-
-    async def add(self) -> int:
-        self.state.total += 1
-        return self.state.total
-
+from tests.helpers.counter import Counter
+from tests.helpers.programs import run_python
 
 # ---------------------------------------------------------------- Windows
 
@@ -174,8 +159,7 @@ machine.close()
 
 @pytest.mark.skipif(not hasattr(sqlite3.Connection, "setlimit"), reason="this Python cannot lower SQLite's limits")
 def test_no_statement_has_more_than_the_999_values_of_sqlite_before_3_32():
-    done = subprocess.run([sys.executable, "-c", MANY_ROWS], capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert run_python("-c", MANY_ROWS).stderr == ""
 
 
 def test_an_sqlite_that_is_too_old_is_named(monkeypatch):

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import tarfile
 import tomllib
 import zipfile
@@ -14,6 +12,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.helpers.programs import run_python
+
 ROOT = Path(__file__).parents[2]
 SETTINGS = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 PROJECT = SETTINGS["project"]
@@ -22,8 +22,7 @@ PROJECT = SETTINGS["project"]
 def build(kind: str, source: Path, target: Path) -> Path:
     """What the build backend makes of `source`; kind: "wheel" or "sdist"."""
     program = f"import hatchling.build, sys; print(hatchling.build.build_{kind}(sys.argv[1]))"
-    outcome = subprocess.run([sys.executable, "-c", program, target], cwd=source, capture_output=True, text=True)
-    assert outcome.returncode == 0, outcome.stderr
+    outcome = run_python("-c", program, target, cwd=source)
     return target / outcome.stdout.splitlines()[-1]
 
 
@@ -93,9 +92,7 @@ def test_every_build_gives_the_same_bytes(wheel: Path, tmp_path: Path) -> None:
 
 
 def test_the_generate_extra_allows_what_scripts_generate_pins() -> None:
-    listed = subprocess.run(
-        [sys.executable, ROOT / "scripts" / "generate", "--requirements"], capture_output=True, text=True, check=True
-    )
+    listed = run_python(ROOT / "scripts" / "generate", "--requirements")
     pins = dict(line.split("==") for line in listed.stdout.split())
     (extra,) = map(Requirement, PROJECT["optional-dependencies"]["generate"])
     assert pins[extra.name] in extra.specifier

@@ -57,6 +57,7 @@ from orbit_lite.services.reflection import reflection_services
 from orbit_lite.telemetry.logs import redact
 from orbit_proto.grpc.reflection import v1
 from orbit_proto.orbit import consensus, lite, shared, transactions
+from tests.helpers.frames import frame
 
 SMALL, FACTOR = 1 << 13, 16  # bytes of input, and how much more is read the second time
 #: Seconds at the larger size below which growth does not matter: at the largest message it is a fraction of a second.
@@ -217,10 +218,6 @@ TEXT: dict[str, Case] = {
 
 
 # ---------------------------------------------------------------- HTTP/2 and gRPC
-
-
-def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
-    return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream_id.to_bytes(4, "big") + payload
 
 
 def connection(step: int | None = None) -> Callable[[bytes], object]:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import importlib
 import pkgutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,6 +12,7 @@ import python_reference
 import exports
 import orbit_lite
 from orbit_lite.rpc import ServerCall
+from tests.helpers.programs import run_python
 
 #: Inner modules whose `__all__` has work to do: they pass on imported names.
 PASSING_ON = (
@@ -76,7 +75,7 @@ def test_an_unknown_name_is_an_attribute_error() -> None:
 
 def test_importing_the_package_loads_only_what_finds_names() -> None:
     program = "import sys, orbit_lite; print(*(m for m in sys.modules if m.startswith(('orbit_lite.', 'betterproto'))))"
-    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True).stdout.split()
+    loaded = run_python("-c", program, status=None).stdout.split()
     finders = "exports", "lazy", "lazy_imports", "left_out", "runtime", "runtime.import_hooks"
     assert set(loaded) == {"orbit_lite._base", *(f"orbit_lite._base.{name}" for name in finders)}
 

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from tests.helpers.programs import run_python
+
 PROGRAM = Path(__file__).with_name("loaded_extensions.py")
 
 
 def run(environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, PROGRAM], env=environment, capture_output=True, text=True)
+    return run_python(PROGRAM, status=None, env=environment)
 
 
 @pytest.mark.slow

@@ -5,8 +5,6 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
@@ -14,6 +12,7 @@ import pytest
 import orbit_lite
 from orbit_lite.cli.codes import CODES, FAMILIES
 from orbit_lite.errors import _DECLARED_IN, OrbitError
+from tests.helpers.programs import run_python
 
 
 @pytest.fixture(scope="module")
@@ -68,4 +67,4 @@ def test_the_class_of_a_peers_error_does_not_depend_on_what_was_imported(kinds) 
                 f"list {kind.__module__} with the start of {kind.orb_code} in _DECLARED_IN of orbit_lite/errors.py"
             )
     program = "from orbit_lite.errors import kind_of; print(kind_of('ORB-3001').__name__, kind_of('ORB-3099'))"
-    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "NotLeader None\n"
+    assert run_python("-c", program).stdout == "NotLeader None\n"

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +11,7 @@ import pytest
 
 from orbit_lite.codec import encode
 from orbit_lite.codec.descriptors import DescriptorPool, SymbolNotFound
+from tests.helpers.programs import run_python
 
 PACKAGE = "orbit.test.features"
 
@@ -87,8 +86,8 @@ def test_protoc_reads_the_text_and_makes_the_same_descriptors(
     source = tmp_path / "features.proto"
     source.write_text(f'syntax = "proto3";\npackage {PACKAGE};\n{imports}{body}\n')
     out = tmp_path / "out.binpb"
-    protoc = [sys.executable, "-m", "grpc_tools.protoc", f"-I{tmp_path}", f"--descriptor_set_out={out}", source.name]
-    subprocess.run(protoc, check=True, cwd=tmp_path, env=os.environ, timeout=60)
+    arguments = ["-m", "grpc_tools.protoc", f"-I{tmp_path}", f"--descriptor_set_out={out}", source.name]
+    run_python(*arguments, cwd=tmp_path, env=os.environ, timeout=60)
     (again,) = descriptor_pb2.FileDescriptorSet.FromString(out.read_bytes()).file
     assert {item.name: item for item in again.message_type} == {item.name: item for item in original.message_type}
     assert list(again.enum_type) == list(original.enum_type)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
-import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import get_args, get_origin, get_type_hints
@@ -29,6 +27,7 @@ from orbit_lite.raft import SnapshotMeta
 from orbit_lite.telemetry import Sample
 from orbit_lite.testing import strategies
 from orbit_proto.orbit import lite
+from tests.helpers.programs import run_python
 
 WORDS = st.text("abcé", min_size=1, max_size=5)
 NUMBERS = st.integers(1, 1 << 20)
@@ -132,4 +131,4 @@ def test_a_program_may_still_subclass_a_converter():
 @pytest.mark.slow
 def test_a_converter_finds_those_of_its_fields_in_a_process_that_has_not_imported_them():
     program = "from orbit_lite.node.admin.status.reports import NodeViewConverter; NodeViewConverter._pairing()"
-    subprocess.run([sys.executable, "-c", program], check=True)
+    run_python("-c", program)

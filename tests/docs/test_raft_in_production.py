@@ -20,6 +20,7 @@ from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.services import HealthClient
 from orbit_lite.storage import read_backup
 from tests import needs
+from tests.helpers.machines import EchoingLedger
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs.signals, needs.shell]
 
@@ -39,17 +40,6 @@ def folder(tmp_path):
     assert main(["generate", "-I", str(tmp_path), "-o", f"{tmp_path}/hello_proto", f"{tmp_path}/hello.proto"]) == 0
     subprocess.run(["sh", "certify.sh"], cwd=tmp_path, check=True, capture_output=True)
     return tmp_path
-
-
-class Echo:
-    def apply(self, index, data):
-        return data
-
-    def snapshot(self):
-        return b""
-
-    def restore(self, data):
-        pass
 
 
 class Members:
@@ -199,7 +189,7 @@ async def test_the_backup_of_a_running_member_has_each_acknowledged_write(folder
                 name,
                 addresses,
                 folder=folder / name,
-                machines={"echo": Echo()},
+                machines={"echo": EchoingLedger()},
                 services=lambda consensus: nodes.append(consensus) or [],
                 credentials=None,
             )

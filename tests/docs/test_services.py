@@ -12,6 +12,7 @@ from orbit_lite.rpc import Channel, Server, ServerApp
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import check_services
 from tests.docs.pages import _BLOCK, NEEDS, PAGES, ROOT
+from tests.helpers.loopback import listening
 
 pytest.importorskip("grpc_tools")
 
@@ -61,8 +62,7 @@ def load(code):
 @pytest.fixture
 async def upstream():
     """A server without methods, for the services that call another service."""
-    async with Server([]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([])) as server:
         yield server
 
 

@@ -207,7 +207,7 @@ class Target:
         await call.send_message(StringValue(str(self.messages)))
 
     async def big(self, call: Any) -> None:
-        """A mebibyte."""
+        """A mebibyte, each time an object of its own: one for all would hide what waiting answers cost."""
         await call.recv_message()
         await call.send_message(StringValue("x" * (1 << 20)))
 
@@ -261,12 +261,10 @@ class Attacked:
 
     async def connect(self, *, preface: bool = True, settings: Iterable[tuple[int, int]] = ()) -> Peer:
         """An attacker that is connected; preface: and has sent its preface and SETTINGS, and acknowledged ours."""
-        sock = socket.socket()
-        sock.setblocking(False)
-        peer = Peer(sock)
+        peer = Peer(socket.socket())
         self.peers.append(peer)
         assert self.server.port is not None
-        await peer.loop.sock_connect(sock, ("127.0.0.1", self.server.port))
+        await peer.loop.sock_connect(peer.sock, ("127.0.0.1", self.server.port))
         if preface:
             await peer.send(PREFACE + peer.settings(settings) + peer.settings(ack=True))
         return peer
@@ -304,9 +302,7 @@ class Alone:
 
     async def connect(self, *, settings: Iterable[tuple[int, int]] = ()) -> Peer:
         """An attacker."""
-        sock = socket.socket()
-        sock.setblocking(False)
-        peer = Peer(sock)
-        await peer.loop.sock_connect(sock, ("127.0.0.1", self.port))
+        peer = Peer(socket.socket())
+        await peer.loop.sock_connect(peer.sock, ("127.0.0.1", self.port))
         await peer.send(PREFACE + peer.settings(settings) + peer.settings(ack=True))
         return peer

@@ -22,6 +22,7 @@ from tests.helpers.frames import (
     RST_STREAM,
     SETTINGS,
 )
+from tests.helpers.waiting import settle
 
 SETTINGS_FRAMES = 200_000
 PINGS = 300_000
@@ -143,8 +144,7 @@ async def test_one_byte_frames_that_nobody_reads(serve: Serve) -> None:
     await peer.send(peer.headers(1, peer.request("/test.Target/Hang")))
     for _ in range(ONE_BYTE_PACKETS):
         await peer.send(peer.data(1, b"x"))
-        for _ in range(3):
-            await asyncio.sleep(0)
+        await settle(3)
     await peer.send(peer.frame(PING, 0, 0, b"all read"))
     assert (await peer.next(PING)).payload == b"all read"
     (stream,) = [one.streams[1] for one in attacked.server._connections.open if 1 in one.streams]

@@ -13,7 +13,8 @@ import pytest
 from orbit_lite.http2 import Http2Config
 from tests.faults.scene import CALM, CANCEL, PROTOCOL, REFUSED, SETTINGS_TIMEOUT, Alone, Attacked, Peer, Serve
 from tests.helpers.frames import CONTINUATION, DATA, END_STREAM, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS
-from tests.helpers.waiting import until
+from tests.helpers.tls import server_context
+from tests.helpers.waiting import settle, until
 
 CONNECTIONS = 500
 HANDSHAKES = 50
@@ -103,8 +104,7 @@ async def test_a_preface_may_come_byte_by_byte(attacked: Attacked) -> None:
     peer = await attacked.connect(preface=False)
     for byte in PREFACE + peer.settings():
         await peer.send(bytes((byte,)))
-        for _ in range(3):
-            await asyncio.sleep(0)
+        await settle(3)
     await peer.send(peer.settings(ack=True) + peer.headers(1, peer.request()) + peer.data(1, peer.message(), end=True))
     assert (await peer.end_of(1))["grpc-status"] == "0"
 
@@ -155,11 +155,9 @@ async def test_an_idle_connection_is_none_of_these(serve: Serve) -> None:
 
 
 @pytest.mark.slow
-async def test_tls_handshakes_that_stay_open_are_ended(serve: Serve, request: pytest.FixtureRequest) -> None:
+async def test_tls_handshakes_that_stay_open_are_ended(serve: Serve) -> None:
     attacked = await serve(handshake_timeout=SHORT)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(request.path.parents[1] / "rpc" / "localhost.pem")
-    await attacked.server.start("127.0.0.1", 0, ssl=context)
+    await attacked.server.start("127.0.0.1", 0, ssl=server_context())
     port = int(attacked.server.addresses[-1].rpartition(":")[2])
     outgoing = ssl.MemoryBIO()
     client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")

@@ -9,6 +9,8 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import StreamEnded
 
+from tests.helpers.loopback import closed_port
+
 pytestmark = pytest.mark.quick
 
 
@@ -83,8 +85,7 @@ def test_what_a_proxy_does_to_a_call(sides, shape, answer, code, words):
 
 
 def test_a_port_without_a_server(sides):
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
+    with closed_port() as unused:
         _, details = sides.failure(sides.stub(target=f"127.0.0.1:{unused.getsockname()[1]}"), b"")
     assert details.startswith("failed to connect to all addresses; last error: ")
 

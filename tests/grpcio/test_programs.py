@@ -1,13 +1,12 @@
 """Whole programs: how they get this package, and the places where grpcio cannot run."""
 
-import subprocess
-import sys
 from importlib.util import find_spec
 from textwrap import dedent
 
 import pytest
 
 from tests import needs
+from tests.helpers.programs import run_python
 
 ECHO = """
 import grpc, os, threading, time
@@ -30,9 +29,8 @@ method = channel.unary_unary("/a/b")
 def run(tmp_path):
     def run(*parts, by=("-m", "orbit_lite.grpcio")):
         (tmp_path / "program.py").write_text("".join(map(dedent, parts)))
-        command = [sys.executable, "-Wignore::DeprecationWarning", *by, "program.py", "-x"]
-        ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=50)
-        assert (ended.returncode, ended.stderr) == (0, "")
+        ended = run_python("-Wignore::DeprecationWarning", *by, "program.py", "-x", cwd=tmp_path, timeout=50)
+        assert ended.stderr == ""
         return ended.stdout.splitlines()
 
     return run

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import ssl
 from concurrent.futures import Future
 from queue import Queue
 
@@ -11,6 +10,7 @@ from betterproto.lib.google.protobuf import StringValue
 
 import orbit_lite.grpcio as grpc
 from orbit_lite.rpc import AsgiServer, Unavailable
+from tests.helpers.tls import server_context
 from tests.helpers.waiting import until
 from tests.rpc.web.hosting import hosted
 from tests.rpc.web.service import CALL, CHAT, LIST, SUM, Shop
@@ -59,9 +59,7 @@ async def host(shop):
 @pytest.fixture
 async def secure_host(shop, authority):
     issued = authority.issue()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(issued.certificate, issued.key)
-    async with hosted(mounted(shop), ssl=context) as host:
+    async with hosted(mounted(shop), ssl=server_context(issued)) as host:
         host.url += "/rpc"
         yield host
 

@@ -1,5 +1,6 @@
 """Servers on free ports of loopback and channels to them, as blocks and as fixtures that end with their test."""
 
+import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
@@ -20,6 +21,13 @@ async def connected_to(server, **options):
     """Start the server, and yield a channel to it that has these options."""
     async with listening(server), Channel("127.0.0.1", server.port, **options) as channel:
         yield channel
+
+
+def closed_port():
+    """Return a socket whose port refuses connections. Nobody else can take that port."""
+    held = socket.socket()
+    held.bind(("127.0.0.1", 0))
+    return held
 
 
 @pytest.fixture

@@ -33,6 +33,22 @@ class EchoingLedger(Ledger):
         return data
 
 
+class Tally:
+    """Counts the commands, and returns their number."""
+
+    count = 0
+
+    def apply(self, index: int, data: bytes) -> bytes:
+        self.count += 1
+        return self.snapshot()
+
+    def snapshot(self) -> bytes:
+        return b"%d" % self.count
+
+    def restore(self, data: bytes) -> None:
+        self.count = int(data)
+
+
 @dataclass
 class File:
     """What a machine finds again after a crash."""

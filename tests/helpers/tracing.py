@@ -1,5 +1,6 @@
 """Watch Python's function calls and lines, for the tests that measure a cost without a clock."""
 
+import asyncio
 import gc
 import itertools
 import sys
@@ -41,3 +42,28 @@ def counted_lines(counts):
         sys.settrace(earlier)
         gc.enable()
     counts.append(next(counter))
+
+
+@contextmanager
+def counted_calls():
+    """Yield a list whose only item becomes the number of function calls in the block."""
+    count = [0]
+
+    def note(code):
+        count[0] += 1
+
+    gc.disable()
+    try:
+        with on_each_call(note):
+            yield count
+    finally:
+        gc.enable()
+
+
+class ComparedFuture(asyncio.Future):
+    """Makes a search of a queue count, which otherwise calls no Python function."""
+
+    __hash__ = asyncio.Future.__hash__
+
+    def __eq__(self, other):
+        return self is other

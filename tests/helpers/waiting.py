@@ -63,3 +63,10 @@ async def seconds_for(work):
     began = clock()
     await work
     return clock() - began
+
+
+async def cancel(tasks):
+    """Cancel tasks that must still be waiting, and wait for their end."""
+    for task in tasks:
+        assert task.cancel(), task.exception()
+    await asyncio.wait(tasks)

@@ -25,7 +25,6 @@ from orbit_lite.http2.frames import (
     DATA,
     END_HEADERS,
     END_STREAM,
-    HEAD,
     HEADERS,
     PRIORITY,
     reset_frame,
@@ -36,6 +35,7 @@ from orbit_lite.http2.hpack import Fields
 from orbit_lite.http2.reading import FrameReader
 from orbit_lite.http2.settings import INITIAL_WINDOW_SIZE
 from tests import needs
+from tests.helpers.frames import frame
 from tests.http2.runs import one_by_one, open_streams
 from tests.http2.wire import RESPONSE, TRAILERS
 
@@ -54,10 +54,6 @@ MESSAGES = st.lists(
     min_size=1,
     max_size=12,
 )
-
-
-def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
-    return HEAD.pack(len(payload) << 8 | kind, flags, stream_id) + payload
 
 
 def said(messages: Iterable[tuple[Fields, bytes, bool, bool]], *, to_client: bool) -> list[bytes]:

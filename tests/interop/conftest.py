@@ -23,6 +23,7 @@ from grpclib.exceptions import GRPCError
 from grpclib.server import Server as GrpclibServer
 
 from orbit_lite.rpc import Channel, RpcError, Server
+from tests.helpers.loopback import listening
 from tests.interop.clients import Cancel, Client, Connected, Outcome, Watch
 from tests.interop.js import peer as js
 
@@ -110,38 +111,46 @@ class EchoService:
 # ---------------------------------------------------------------- clients
 
 
-async def open_chat(call: Any, texts: Sequence[str]) -> Cancel:
-    """For both clients in grpclib's shape."""
-    await call.__aenter__()
-    for text in texts:
-        await call.send_message(StringValue(text))
-    await call.recv_message()
+class RequestingClient:
+    """A client in grpclib's shape. Subclasses send the texts, and note the replies or the error."""
 
-    async def cancel() -> None:
-        await call.cancel()
-        await call.__aexit__(None, None, None)
-
-    return cancel
-
-
-class OrbitClient:
-    """Ours."""
-
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel | GrpclibChannel) -> None:
         self.channel = channel
+
+    def open(self, method: str, **options: Any) -> Any:
+        return self.channel.request(path(method), kind_of(method), StringValue, StringValue, **options)
+
+    async def converse(self, call: Any, texts: Sequence[str], outcome: Outcome) -> None:
+        raise NotImplementedError
 
     async def call(
         self, method: str, texts: Sequence[str], *, timeout: float | None = None, metadata: Any = None
     ) -> Outcome:
         outcome = Outcome()
-        call = self.channel.request(
-            path(method),
-            kind_of(method),
-            StringValue,
-            StringValue,
-            timeout=timeout,
-            metadata=metadata,
-        )
+        call = self.open(method, timeout=timeout, metadata=metadata)
+        await self.converse(call, texts, outcome)
+        outcome.initial = custom(call.initial_metadata.items() if call.initial_metadata else ())
+        outcome.trailing = custom(call.trailing_metadata.items() if call.trailing_metadata else ())
+        return outcome
+
+    async def chat(self, texts: Sequence[str]) -> Cancel:
+        call = self.open("Chat")
+        await call.__aenter__()
+        for text in texts:
+            await call.send_message(StringValue(text))
+        await call.recv_message()
+
+        async def cancel() -> None:
+            await call.cancel()
+            await call.__aexit__(None, None, None)
+
+        return cancel
+
+
+class OrbitClient(RequestingClient):
+    """Ours."""
+
+    async def converse(self, call: Any, texts: Sequence[str], outcome: Outcome) -> None:
         try:
             async with call:
                 for text in texts:
@@ -155,33 +164,12 @@ class OrbitClient:
                 info = error_info()
                 info.ParseFromString(detail.value)  # type: ignore[attr-defined]
                 outcome.details.append(info.reason)
-        outcome.initial = custom(call.initial_metadata.items() if call.initial_metadata else ())
-        outcome.trailing = custom(call.trailing_metadata.items() if call.trailing_metadata else ())
-        return outcome
-
-    async def chat(self, texts: Sequence[str]) -> Cancel:
-        call = self.channel.request(path("Chat"), Cardinality.STREAM_STREAM, StringValue, StringValue)
-        return await open_chat(call, texts)
 
 
-class GrpclibClient:
+class GrpclibClient(RequestingClient):
     """grpclib's."""
 
-    def __init__(self, channel: GrpclibChannel) -> None:
-        self.channel = channel
-
-    async def call(
-        self, method: str, texts: Sequence[str], *, timeout: float | None = None, metadata: Any = None
-    ) -> Outcome:
-        outcome = Outcome()
-        call: Any = self.channel.request(
-            path(method),
-            kind_of(method),
-            StringValue,
-            StringValue,
-            timeout=timeout,
-            metadata=metadata,
-        )
+    async def converse(self, call: Any, texts: Sequence[str], outcome: Outcome) -> None:
         try:
             async with call:
                 for text in texts[:-1]:
@@ -194,13 +182,6 @@ class GrpclibClient:
             outcome.details = [detail.reason for detail in error.details or ()]
         except TimeoutError:
             outcome.status = 4
-        outcome.initial = custom(call.initial_metadata.items() if call.initial_metadata else ())
-        outcome.trailing = custom(call.trailing_metadata.items() if call.trailing_metadata else ())
-        return outcome
-
-    async def chat(self, texts: Sequence[str]) -> Cancel:
-        call = self.channel.request(path("Chat"), Cardinality.STREAM_STREAM, StringValue, StringValue)
-        return await open_chat(call, texts)
 
 
 class GrpcioClient:
@@ -343,8 +324,7 @@ def from_json(pairs: list[tuple[str, str]]) -> list[tuple[str, str | bytes]]:
 
 @asynccontextmanager
 async def orbit_server(service: EchoService) -> AsyncIterator[int]:
-    async with Server([service]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([service])) as server:
         assert server.port is not None
         yield server.port
 

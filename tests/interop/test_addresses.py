@@ -4,36 +4,32 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import ssl
 from pathlib import Path
 from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 from orbit_lite.errors import ConnectError
 from orbit_lite.rpc import Channel, Server, current_call
+from tests.helpers.echo import Service
+from tests.helpers.loopback import listening
+from tests.helpers.tls import PEM, server_context, trusting
 
 pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
 pytestmark = pytest.mark.server
 
-CERTIFICATE = Path(__file__).parents[1] / "rpc" / "localhost.pem"
-PEM = CERTIFICATE.read_bytes()
+PEM_TEXT = PEM.read_bytes()
 PATH = "/test.Echo/Unary"
 
 
-class Service:
-    """Replies who called."""
-
-    def __mapping__(self) -> dict[str, Handler]:
-        return {PATH: Handler(self.unary, Cardinality.UNARY_UNARY, StringValue, StringValue)}
-
-    async def unary(self, stream: Any) -> None:
-        await stream.recv_message()
-        call = current_call()
-        assert call is not None
-        await stream.send_message(StringValue(str(call.peer)))
+async def tell_peer(stream: Any) -> None:
+    """Reply who called."""
+    await stream.recv_message()
+    call = current_call()
+    assert call is not None
+    await stream.send_message(StringValue(str(call.peer)))
 
 
 async def ask_with_grpcio(channel: Any) -> str:
@@ -71,11 +67,8 @@ def grpcio_server() -> Any:
 
 async def test_grpcio_calls_us_over_tls() -> None:
     grpc, aio = importlib.import_module("grpc"), importlib.import_module("grpc.aio")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(CERTIFICATE)
-    async with Server([Service()]) as server:
-        await server.start("127.0.0.1", 0, ssl=context)
-        credentials = grpc.ssl_channel_credentials(PEM[PEM.index(b"-----BEGIN CERTIFICATE") :])
+    async with listening(Server([Service(tell_peer, path=PATH)]), ssl=server_context()) as server:
+        credentials = grpc.ssl_channel_credentials(PEM_TEXT[PEM_TEXT.index(b"-----BEGIN CERTIFICATE") :])
         peer = await ask_with_grpcio(aio.secure_channel(f"localhost:{server.port}", credentials))
     assert peer.startswith("127.0.0.1:")
 
@@ -83,13 +76,12 @@ async def test_grpcio_calls_us_over_tls() -> None:
 async def test_we_call_grpcio_over_tls() -> None:
     grpc = importlib.import_module("grpc")
     server = grpcio_server()
-    key, certificate = PEM.split(b"-----BEGIN CERTIFICATE")
+    key, certificate = PEM_TEXT.split(b"-----BEGIN CERTIFICATE")
     pair = (key[key.index(b"-----BEGIN") :], b"-----BEGIN CERTIFICATE" + certificate)
     port = server.add_secure_port("localhost:0", grpc.ssl_server_credentials([pair]))
     await server.start()
     try:
-        trusting = ssl.create_default_context(cafile=str(CERTIFICATE))
-        assert "127.0.0.1" in await ask(Channel.from_url(f"https://localhost:{port}", ssl=trusting))
+        assert "127.0.0.1" in await ask(Channel.from_url(f"https://localhost:{port}", ssl=trusting()))
         with pytest.raises(ConnectError, match=r"(?i)certificate is not trusted here"):
             await ask(Channel.from_url(f"https://localhost:{port}"))
     finally:
@@ -98,7 +90,7 @@ async def test_we_call_grpcio_over_tls() -> None:
 
 async def test_grpcio_calls_us_on_a_unix_socket(tmp_path: Path) -> None:
     aio = importlib.import_module("grpc.aio")
-    async with Server([Service()]) as server:
+    async with Server([Service(tell_peer, path=PATH)]) as server:
         await server.start(path=str(tmp_path / "socket"))
         assert await ask_with_grpcio(aio.insecure_channel(f"unix:{tmp_path}/socket")) == "unix"
 
@@ -116,15 +108,13 @@ async def test_we_call_grpcio_on_a_unix_socket(tmp_path: Path) -> None:
 async def test_a_drain_lets_grpcios_calls_finish() -> None:
     started, finish = asyncio.Event(), asyncio.Event()
 
-    class Slow(Service):
-        async def unary(self, stream: Any) -> None:
-            started.set()
-            await finish.wait()
-            await super().unary(stream)
+    async def slow(stream: Any) -> None:
+        started.set()
+        await finish.wait()
+        await tell_peer(stream)
 
     aio = importlib.import_module("grpc.aio")
-    async with Server([Slow()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Service(slow, path=PATH)])) as server:
         calling = asyncio.create_task(ask_with_grpcio(aio.insecure_channel(f"127.0.0.1:{server.port}")))
         await started.wait()
         draining = asyncio.create_task(server.drain(30.0))

@@ -7,14 +7,14 @@ import json
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from grpclib.const import Cardinality, Handler
 
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.rpc import Aborted, BalancedChannel, Server
+from tests.helpers.echo import Service
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.server
 grpc = pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
@@ -45,10 +45,8 @@ class Peers(AsyncExitStack):
         return f"127.0.0.1:{port}"
 
     async def our_server(self, handler: Any, **options: Any) -> str:
-        methods = {PATH: Handler(handler, Cardinality.UNARY_UNARY, bytes, bytes)}
-        server = Server([SimpleNamespace(__mapping__=lambda: methods)], **options)
-        await self.enter_async_context(server)
-        await server.start("127.0.0.1", 0)
+        server = Server([Service(handler, message=bytes, path=PATH)], **options)
+        await self.enter_async_context(listening(server))
         return server.addresses[0]
 
     def their_client(self, urls: list[str], config: Any) -> Call:

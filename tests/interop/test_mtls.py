@@ -18,6 +18,7 @@ from orbit_lite.node.local import NodeState
 from orbit_lite.rpc import Channel
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
+from tests.helpers.tls import server_context
 
 pytestmark = pytest.mark.server
 
@@ -137,8 +138,7 @@ async def test_a_client_that_wants_another_protocol_is_dropped(node: OrbitNode, 
 async def test_keys_of_a_client_are_no_servers(authority: Any, tmp_path: Path) -> None:
     """Its certificate says that only clients may use it, and so OpenSSL refuses it."""
     issued = authority.issue("orbit://default/node-1?roles=node", serves=False)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(issued.certificate, issued.key)
+    context = server_context(issued)
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     files = CredentialFiles(roots=authority.roots)
     client = ClusterCredentials(files, "default").for_client().wrap_bio(to_client, to_server, server_hostname="x")

@@ -22,6 +22,7 @@ from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, RpcError, S
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from tests import needs
 from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import listening
 from tests.interop.nginx import NGINX, running_nginx, with_ports
 from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Member, running
 
@@ -78,8 +79,7 @@ async def test_every_upload_arrives_once(nginx, name, uploads, chunk_bytes, call
             requests = map(StringValue, [str(number), "x" * chunk_bytes, "y" * chunk_bytes])
             await stub._stream_unary(PATH, requests, StringValue, StringValue)
 
-    async with Server([Service(store, Cardinality.STREAM_UNARY)]) as server, ConnectionPool() as pool:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Service(store, Cardinality.STREAM_UNARY)])) as server, ConnectionPool() as pool:
         url = f"http://127.0.0.1:{nginx(UPLOADS % calls_per_connection, server.port)}"
         channels = {
             "channel": pool.reserve(url),

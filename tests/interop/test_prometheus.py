@@ -11,40 +11,26 @@ import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite.telemetry import expose
 from orbit_lite.telemetry.families import HELP
+from tests.helpers.counter import Counter
 
 pytestmark = pytest.mark.server
-
-
-@dataclass
-class Total:
-    cents: int = 0
-
-
-@actor("Till")
-class Till:
-    state: Total
-
-    async def add(self, cents: int) -> int:
-        self.state.cents += cents
-        return self.state.cents
 
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[OrbitNode]:
     """A node that has served and made calls, and has saved the change of an actor."""
-    async with OrbitNode(port=0, http_port=0, data_dir=tmp_path / "node", actors=[Till]) as node:
+    async with OrbitNode(port=0, http_port=0, data_dir=tmp_path / "node", actors=[Counter]) as node:
         async with OrbitClient(node.url) as client:
-            await client.actor(Till, "one").add(5)
+            await client.actor(Counter, "one").add()
         await node.pool.channel(node.url).connect()
         yield node
 

@@ -36,6 +36,7 @@ from orbit_lite.services import (
     ServingStatus,
     reflection_services,
 )
+from tests.helpers.loopback import listening
 
 pytest.importorskip("grpc", reason="grpcio has no wheel for this Python")
 pytestmark = pytest.mark.server
@@ -131,8 +132,7 @@ async def server(health: HealthState, participant: Participant) -> AsyncIterator
         transactions,
         *reflection_services(["orbit.shared.ConnectionService"]),
     ]
-    async with Server(services) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server(services)) as server:
         yield server
 
 

@@ -1,11 +1,10 @@
 """The laws of cost rely on `on_each_call`: it must see every call, and must not crash PyPy."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.helpers.programs import run_python
 from tests.helpers.tracing import on_each_call
 
 pytestmark = pytest.mark.pypy
@@ -69,5 +68,5 @@ def test_each_call_in_the_block_is_noted_once():
 @pytest.mark.slow
 def test_compiled_coroutines_are_watched_without_a_crash():
     root = Path(__file__).parents[2]
-    done = subprocess.run([sys.executable, "-c", MANY_TASKS], cwd=root, capture_output=True, text=True, check=True)
+    done = run_python("-c", MANY_TASKS, cwd=root)
     assert int(done.stdout) == (10 + 15) * 3000  # the watched starts, and the watched ends

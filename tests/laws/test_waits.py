@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from orbit_lite import ActorContext, AddressableReference, InvocationFailed, OrbitNode, actor, workflow
+from tests.helpers.waiting import until_status
 
 
 @pytest.fixture(params=["raft", pytest.param("postgres", marks=pytest.mark.server)])
@@ -63,8 +64,7 @@ async def test_an_added_step_does_not_move_the_end_of_a_sleep(node_with):
 
     async def time_of_waking(node, cls):
         run = node.get_run(node.actor(cls, "ann").bill, "may")
-        while await run.status() != "waiting":  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until_status(run, "waiting")
         [call] = await node.actors.transactions.records.recorded(AddressableReference.of("Plan", "ann"))
         return call.at
 

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 from orbit_lite import NodeId
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.machines import EchoingLedger
 from tests.helpers.raft import Lab
-from tests.laws.members.deployment import Journal
 
 
 class Network(MemoryNetwork):
@@ -24,7 +24,7 @@ class Journals(Lab):
     machine = "log"
 
     def new_ledger(self, name):
-        return Journal()
+        return EchoingLedger()
 
 
 @asynccontextmanager

@@ -35,6 +35,7 @@ from orbit_lite.testing.clock import run, virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.helpers.machines import Ledger
 from tests.helpers.raft import CONFIG, NAMES, PATIENCE, Lab, in_virtual_time
+from tests.helpers.waiting import settle
 from tests.storage.contract import snapshot_of as written
 
 # ---------------------------------------------------------------- those who wait
@@ -194,8 +195,7 @@ async def cancel_at_every_step(lab: Lab, begin: Callable[[], Coroutine[Any, Any,
     """Run `begin` for one turn of the loop, then two, then three …, and cancel it each time."""
     for step in range(steps):
         task = asyncio.create_task(begin())
-        for _ in range(step):
-            await asyncio.sleep(0)
+        await settle(step)
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError, OrbitError):
             await task
@@ -244,8 +244,7 @@ async def test_a_stop_that_was_given_up_can_be_finished(lab: Lab) -> None:
         proposing = asyncio.create_task(node.propose("data", b"x"))
         await asyncio.sleep(0.005)
         stopping = asyncio.create_task(node.stop())
-        for _ in range(1 + 2 * step):
-            await asyncio.sleep(0)
+        await settle(1 + 2 * step)
         stopping.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await stopping

@@ -14,8 +14,8 @@ from orbit_lite.raft import NotLeader, RaftConfig, Role, TimeoutNowRequest, Tran
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
+from tests.helpers.machines import EchoingLedger
 from tests.helpers.waiting import seconds_for
-from tests.laws.members.deployment import Journal
 from tests.raft.departing import cluster
 
 pytestmark = pytest.mark.pypy
@@ -488,7 +488,7 @@ async def test_a_member_without_a_leader_names_a_wrong_machine_at_once_and_count
 @virtual_time
 async def test_drains_and_stops_amid_faults_lose_and_repeat_no_write(seed):
     async def start(name):
-        journal = journals[name] = Journal()
+        journal = journals[name] = EchoingLedger()
         node = RaftConsensus(name, names, config, store=stores[name], machines={"log": journal})
         node.on_leader_elected(lambda _: node.is_leader() and leaders[node.get_current_term()].add(name))
         await network.start(node)
@@ -500,7 +500,7 @@ async def test_drains_and_stops_amid_faults_lose_and_repeat_no_write(seed):
             journal, earlier = journals[node.node_id], set(acknowledged)
             with suppress(OrbitError):
                 await node.read(timeout=1)
-                assert earlier <= set(journal.entries), "a read is stale"
+                assert earlier <= set(journal.lines), "a read is stale"
                 await node.propose("log", data, timeout=1)
                 acknowledged.append(data)
 
@@ -534,8 +534,8 @@ async def test_drains_and_stops_amid_faults_lose_and_repeat_no_write(seed):
     for name in names:
         await network.nodes[name].read()
         assert network.nodes[name].status().fault is None
-        assert set(acknowledged) <= set(journals[name].entries)
-        assert len(journals[name].entries) == len(set(journals[name].entries))
+        assert set(acknowledged) <= set(journals[name].lines)
+        assert len(journals[name].lines) == len(set(journals[name].lines))
     assert len(acknowledged) > 20
     assert all(len(elected) == 1 for elected in leaders.values())
     for node in list(network.nodes.values()):

@@ -13,6 +13,7 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
 from tests.helpers.machines import Ledger
+from tests.helpers.waiting import settle
 from tests.laws.members.cluster import known_stores
 from tests.raft.stores import CONFIG, FOUNDERS, LATER, LEADER, ME, data, store_of
 
@@ -53,8 +54,7 @@ async def test_a_replayed_configuration_forgets_no_peer_that_a_later_one_names()
     node = await begun(store, Ledger())
     while NodeId("stranger") in store.peers():  # noqa: ASYNC110
         await asyncio.sleep(0)
-    for _ in range(20):
-        await asyncio.sleep(0)
+    await settle(20)
     assert known_stores(store) == {LATER: "its store"}
     await node.stop()
 

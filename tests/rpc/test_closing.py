@@ -3,16 +3,17 @@
 import asyncio
 import gc
 import shutil
-import subprocess
 import sys
 import warnings
 from contextlib import ExitStack
 
 import pytest
-from grpclib.const import Cardinality, Handler
 
 from orbit_lite import OrbitError
 from orbit_lite.rpc import AsgiServer, Channel, Server
+from tests.helpers.echo import Service
+from tests.helpers.loopback import listening
+from tests.helpers.programs import run_python
 
 PATH = "/shop.Stock/Wait"
 PROGRAM = """
@@ -38,8 +39,9 @@ async def stop(channel: Channel, server: Server) -> None:
 """
 
 
-class Stock:
+class Stock(Service):
     def __init__(self):
+        super().__init__(self.wait, message=bytes, path=PATH)
         self.has_begun = asyncio.Event()
         self.has_cleaned_up = False
 
@@ -51,22 +53,17 @@ class Stock:
             await asyncio.sleep(0.01)
             self.has_cleaned_up = True
 
-    def __mapping__(self):
-        return {PATH: Handler(self.wait, Cardinality.UNARY_UNARY, bytes, bytes)}
-
 
 @pytest.fixture(params=[Server, AsgiServer])
 async def scene(request):
     """A service, its server, and a channel with a running call. That call must fail before the test ends."""
     stock = Stock()
-    async with request.param([stock]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            call = asyncio.ensure_future(channel.unary_unary(PATH, b"", bytes))
-            await stock.has_begun.wait()
-            yield stock, server, channel
-            with pytest.raises(OrbitError):
-                await call
+    async with listening(request.param([stock])) as server, Channel("127.0.0.1", server.port) as channel:
+        call = asyncio.ensure_future(channel.unary_unary(PATH, b"", bytes))
+        await stock.has_begun.wait()
+        yield stock, server, channel
+        with pytest.raises(OrbitError):
+            await call
 
 
 @pytest.mark.parametrize("was_closed", [False, True])
@@ -119,5 +116,4 @@ def test_a_type_checker_accepts_both_calls_and_an_override_that_returns_none(che
     if checker[0] == "pyright" and not shutil.which("node"):
         pytest.skip("pyright needs node")
     (tmp_path / "shop.py").write_text(PROGRAM, encoding="utf-8")
-    done = subprocess.run([sys.executable, "-m", *checker, "shop.py"], cwd=tmp_path, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout
+    run_python("-m", *checker, "shop.py", cwd=tmp_path)

@@ -4,11 +4,9 @@ import asyncio
 import errno
 import json
 import pickle
-import socket
 import ssl
 import time
 from dataclasses import dataclass
-from pathlib import Path
 
 import betterproto
 import betterproto2
@@ -28,7 +26,8 @@ from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 from tests.helpers.echo import PATH, Service, echo_once
-from tests.helpers.loopback import listening
+from tests.helpers.loopback import closed_port, listening
+from tests.helpers.tls import server_context, trusting
 from tests.rpc.both_libraries import connected
 
 CLIENT_EVENTS = "SendRequest SendMessage RecvInitialMetadata RecvMessage RecvTrailingMetadata"
@@ -201,8 +200,6 @@ async def test_a_lost_connection_is_a_terminated_stream(serve):
 
 async def test_the_certificate_must_have_the_name_that_overrides_the_host(authority):
     issued = authority.issue(dns="api.test")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(issued.certificate, issued.key)
     trusted = ssl.get_default_verify_paths()._replace(cafile=str(issued.roots), capath=None)
 
     async def connect(**options):
@@ -211,7 +208,7 @@ async def test_the_certificate_must_have_the_name_that_overrides_the_host(author
 
     async with rpc.Server([], config=Configuration(_keepalive_time=77)) as server:
         assert server.config.keep_alive_interval == 77
-        await server.start("127.0.0.1", 0, ssl=context, reuse_address=True)
+        await server.start("127.0.0.1", 0, ssl=server_context(issued), reuse_address=True)
         await connect(config=Configuration(ssl_target_name_override="api.test"))
         await connect(server_hostname="api.test")
         for name in (None, "other.test"):
@@ -251,8 +248,7 @@ async def test_a_call_knows_its_peer_once_the_request_is_sent(client, cardinalit
 
 @pytest.mark.parametrize("client", [grpclib.client, rpc])
 async def test_a_failed_dial_is_an_os_error(client, tmp_path):
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
+    with closed_port() as closed:
         for address, kind, number in [
             ({"port": closed.getsockname()[1]}, ConnectionRefusedError, errno.ECONNREFUSED),
             ({"path": str(tmp_path / "s")}, OSError, errno.ENOENT),
@@ -379,10 +375,8 @@ async def test_a_server_warns_once_of_clients_without_alpn_and_its_advice_works(
                     raise
                 raise error.__context__ from None  # that version's clean-up hides the call's error
 
-    pem = Path(__file__).with_name("localhost.pem")
-    serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    serving.load_cert_chain(pem)
-    calling = ssl.create_default_context(cafile=pem)
+    serving = server_context()
+    calling = trusting()
     async with listening(rpc.Server([Service(echo_once, Cardinality.UNARY_UNARY)]), ssl=serving) as server:
         for _ in range(2):
             with pytest.raises((StreamTerminatedError, OSError)):

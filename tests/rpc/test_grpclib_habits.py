@@ -6,7 +6,6 @@ import pickle
 import socket
 import ssl
 from contextlib import asynccontextmanager, suppress
-from pathlib import Path
 
 import grpclib.client
 import grpclib.server
@@ -22,10 +21,10 @@ from orbit_lite.actors.raised import read_exception, write_exception
 from orbit_lite.errors import ConfigurationError, ConnectError, Executed
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthStub
 from tests.helpers.echo import PATH, Service, echo_once
-from tests.helpers.loopback import listening
+from tests.helpers.loopback import closed_port, listening
+from tests.helpers.tls import PEM, server_context, trusting
 from tests.rpc.both_libraries import connected
 
-PEM = Path(__file__).with_name("localhost.pem")
 CLIENTS = pytest.mark.parametrize("client", [grpclib.client, rpc], ids=["grpclib", "ours"])
 SERVERS = pytest.mark.parametrize("server", [grpclib.server, rpc], ids=["grpclib", "ours"])
 
@@ -56,8 +55,7 @@ async def test_a_subclass_of_server_keeps_its_own_attribute_of_that_name():
             super().__init__([])
             self._server = "mine"
 
-    async with Named() as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Named()) as server:
         assert server._server == "mine"
 
 
@@ -175,10 +173,8 @@ async def peer(answer=b"", tls=None):
 @asynccontextmanager
 async def unreachable(cause, folder, monkeypatch):
     """Yield the arguments of a channel whose dial fails for this cause."""
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    tls.load_cert_chain(PEM)
+    tls = server_context()
     tls.set_alpn_protocols(["h2"])
-    trusting = ssl.create_default_context(cafile=PEM)
     if cause == "no socket":
         yield {"path": str(folder / "s")}
     elif cause == "a file in the path":
@@ -193,21 +189,20 @@ async def unreachable(cause, folder, monkeypatch):
     elif cause == "no such service":  # the system knows this without a name server
         yield {"host": "localhost", "port": "no-such-service"}
     elif cause == "a closed port":
-        with socket.socket() as closed:
-            closed.bind(("127.0.0.1", 0))
+        with closed_port() as closed:
             yield {"port": closed.getsockname()[1]}
     elif cause == "an unknown authority":
         async with peer(tls=tls) as port:
             yield {"port": port, "ssl": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)}
     elif cause == "another name":
         async with peer(tls=tls) as port:
-            yield {"port": port, "ssl": trusting, "config": Configuration(ssl_target_name_override="other.test")}
+            yield {"port": port, "ssl": trusting(), "config": Configuration(ssl_target_name_override="other.test")}
     elif cause == "no TLS":
         async with peer(b"HTTP/1.1 400 Bad Request\r\n\r\n") as port:
-            yield {"port": port, "ssl": trusting}
+            yield {"port": port, "ssl": trusting()}
     else:
         async with peer() as port:
-            yield {"port": port, "ssl": trusting if cause == "closed in the handshake" else None}
+            yield {"port": port, "ssl": trusting() if cause == "closed in the handshake" else None}
 
 
 async def errors_of(client, options):

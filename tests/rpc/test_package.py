@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import importlib
-import subprocess
-import sys
 
 import pytest
 
 import orbit_lite.rpc
+from tests.helpers.programs import run_python
 
 
 @pytest.mark.slow
 def test_threads_pools_and_worker_processes_are_loaded_on_first_use() -> None:
     program = "import sys; from orbit_lite.rpc import Channel, Server; print(*sys.modules)"
-    found = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
+    found = run_python("-c", program)
     loaded = set(found.stdout.split())
     assert "orbit_lite.rpc.server.serving" in loaded
     late = {f"orbit_lite.rpc.{name}" for name in ("blocking", "pool", "workers")} | {"multiprocessing", "rich", "click"}

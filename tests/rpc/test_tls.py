@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.rpc.tls import FixedCredentials, Sessions, tls_credentials
+from tests.helpers.tls import server_context
 
 pytestmark = pytest.mark.quick
 
@@ -31,8 +32,7 @@ def test_without_a_context_clients_trust_the_systems_authorities() -> None:
 def shake(authority: Any) -> Any:
     """Return a function that shakes hands in memory, and returns the client's end."""
     issued = authority.issue()
-    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    server.load_cert_chain(issued.certificate, issued.key)
+    server = server_context(issued)
 
     def run(context: ssl.SSLContext, session: ssl.SSLSession | None) -> ssl.SSLObject:
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()

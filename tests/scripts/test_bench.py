@@ -6,7 +6,6 @@ import asyncio
 import json
 import math
 import re
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
@@ -49,6 +48,7 @@ from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
 from orbit_lite.testing.etcd import find_etcd
 from tests import needs
+from tests.helpers.programs import run_python
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
@@ -275,9 +275,8 @@ def test_a_quick_run_of_django_measures_each_case():
 
 @pytest.mark.slow
 def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
-    command = [sys.executable, "-m", "benchmarks.actors.stages_side"]
     # The clock stands still: a transfer that waits for a timer never ends.
-    stages = json.loads(subprocess.check_output(command, env=environment(), timeout=120))
+    stages = json.loads(run_python("-m", "benchmarks.actors.stages_side", env=environment(), timeout=120).stdout)
     transfer, first = stages["all, for a transfer"], stages["all, for a first call"]
     assert transfer["entries"] <= 1.2
     assert transfer["messages"] <= 15
@@ -508,8 +507,8 @@ def test_a_table_has_no_column_for_an_interpreter_that_did_not_run_its_scenario(
 def test_a_run_that_would_drop_the_column_of_another_interpreter_is_refused(tmp_path):
     page = tmp_path / "page.md"
     page.write_bytes(PAGE.read_bytes())
-    command = [sys.executable, PAGE.parents[2] / "scripts/bench", "pythons", "tls", "--quick", "--markdown", page]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    arguments = [PAGE.parents[2] / "scripts/bench", "pythons", "tls", "--quick", "--markdown", page]
+    ended = run_python(*arguments, status=None, timeout=120)
     assert ended.returncode == 2
     assert ended.stderr.endswith("add --python, or these tables would lose a column: pythons\n")
     assert page.read_bytes() == PAGE.read_bytes()

@@ -2,8 +2,6 @@
 
 import ast
 import shutil
-import subprocess
-import sys
 from itertools import chain
 from zipfile import ZipFile
 
@@ -13,6 +11,7 @@ from packaging.requirements import Requirement
 
 import orbit_lite
 from network_wheel import PROJECT, ROOT, build
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.slow
 
@@ -35,8 +34,7 @@ def copy(tmp_path):
 
 def test_the_same_source_gives_the_same_bytes_with_only_the_standard_library(wheel, copy):
     (copy / "orbit_lite/rpc/.DS_Store").write_text("left by a file manager")
-    command = [sys.executable, "-I", "-S", "scripts/network_wheel.py", "new/dist"]
-    printed = subprocess.check_output(command, cwd=copy, text=True).strip()
+    printed = run_python("-I", "-S", "scripts/network_wheel.py", "new/dist", cwd=copy).stdout.strip()
     assert (copy / printed).read_bytes() == wheel.read_bytes()
     assert wheel.name == f"orbit_lite-{orbit_lite.__version__}+network-py3-none-any.whl"
 
@@ -64,8 +62,6 @@ def test_the_contract_names_an_import_that_leaves_the_layer(copy):
     pytest.importorskip("importlinter", reason="import-linter's graph is a compiled extension, not to be had on PyPy")
     (copy / "orbit_lite/services/health.py").write_text("import orbit_lite.node.services.actors.peers\n")
     program = "from importlinter.cli import lint_imports_command; lint_imports_command()"
-    done = subprocess.run(
-        [sys.executable, "-c", program, "--contract=network"], cwd=copy, capture_output=True, text=True
-    )
+    done = run_python("-c", program, "--contract=network", status=None, cwd=copy)
     assert done.returncode == 1
     assert "orbit_lite.services.health -> orbit_lite.node.services.actors.peers" in done.stdout

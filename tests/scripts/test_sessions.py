@@ -13,6 +13,8 @@ from unittest import mock
 
 import pytest
 
+from tests.helpers.programs import run_python
+
 pytestmark = pytest.mark.timeout(300)  # a test starts pytest for each session
 
 ROOT = Path(__file__).parents[2]
@@ -55,8 +57,7 @@ def write_test(file, *markers, name="test"):
 
 
 def collect(project, *arguments):
-    command = [sys.executable, "-m", "pytest", *arguments, "--collect-only", "--quiet"]
-    return subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
+    return run_python("-m", "pytest", *arguments, "--collect-only", "--quiet", status=None, cwd=project)
 
 
 def chosen_files(project, *arguments):
@@ -215,7 +216,7 @@ def test_ci_calls_those_sessions(sessions, tmp_path):
 @pytest.mark.parametrize(("options", "has_all"), [([], False), (["--verbose"], True)])
 def test_the_plain_list_shows_a_newcomer_four_checks(options, has_all):
     pytest.importorskip("nox")
-    listed = subprocess.check_output([sys.executable, "-m", "nox", "--list", *options], cwd=ROOT, text=True)
+    listed = run_python("-m", "nox", "--list", *options, cwd=ROOT).stdout
     names, first = set(re.findall(r"^[*-] (\w+)", listed, re.MULTILINE)), {"lint", "types", "tests", "pypy"}
     assert names > first if has_all else names == first
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from collections import Counter
 
 import pytest
 
 import soak
+from tests.helpers.programs import run_python
 
 
 def test_growth_is_that_of_the_fitted_line() -> None:
@@ -35,9 +34,5 @@ def test_calls_that_outlive_their_end_are_reported() -> None:
 
 @pytest.mark.slow
 def test_a_short_run_ends_no_call_wrongly() -> None:
-    done = subprocess.run(
-        [sys.executable, soak.__file__, "--minutes", "0.05", "--seed", "1", "--clients", "4"],
-        capture_output=True,
-        text=True,
-    )
+    done = run_python(soak.__file__, "--minutes", "0.05", "--seed", "1", "--clients", "4", status=None)
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "nothing was left behind"), done.stdout + done.stderr

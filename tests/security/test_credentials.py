@@ -19,16 +19,13 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from orbit_lite.security.signing.tools import BACKDATED
 from tests import needs
+from tests.helpers.mutual_tls import files
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.quick
 
 NODE = Identity("bank", "node-1", frozenset({Role.NODE}))
 CLIENT = Identity("bank", "shop", frozenset({Role.CLIENT}))
-
-
-def files(issued: Any) -> CredentialFiles:
-    return CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
 
 
 def certificate(uri: str = "", **others: Any) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from orbit_lite.security import ClusterCredentials, CredentialFiles, PemCredenti
 from orbit_lite.security.signing.tools import with_password
 from tests import needs
 from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.pypy
 
@@ -70,8 +71,7 @@ async def by_thread(address, **options):
 
 async def ask(for_server, for_client, by=by_channel, name="localhost"):
     """Return the common name under which the server knows the client."""
-    async with new_server() as server:
-        await server.start("127.0.0.1", 0, ssl=for_server)
+    async with listening(new_server(), ssl=for_server) as server:
         return await by(f"127.0.0.1:{server.port}", ssl=for_client, server_hostname=name)
 
 

@@ -8,9 +8,10 @@ from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.rpc import Cardinality, Channel, Server, current_call
 from orbit_lite.rpc.tls import FixedCredentials
-from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security import ClusterCredentials
 from tests.helpers.echo import PATH, Service
 from tests.helpers.loopback import listening
+from tests.helpers.mutual_tls import files
 
 pytestmark = pytest.mark.pypy
 
@@ -37,8 +38,7 @@ async def test_calls_go_on_when_the_old_certificate_expires(authority, monkeypat
     context.maximum_version = ssl.TLSVersion[version]
     context.load_verify_locations(authority.roots)
     context.load_cert_chain(old.certificate, old.key)
-    files = CredentialFiles(certificate=new.certificate, key=new.key, roots=new.roots)
-    peer = ClusterCredentials(files, "shop", require_client_certificate=is_required)
+    peer = ClusterCredentials(files(new), "shop", require_client_certificate=is_required)
     serving, calling = (context, peer) if renewing == "server" else (peer, FixedCredentials(context))
 
     async with listening(Server([Service(name_the_caller, Cardinality.UNARY_UNARY)]), ssl=serving) as server:

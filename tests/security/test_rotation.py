@@ -20,6 +20,7 @@ from betterproto.lib.google.protobuf import StringValue
 from orbit_lite.rpc import ConnectionPool, PoolConfig, Server, ServerConfig
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.repeated(by="soak")
 
@@ -92,10 +93,9 @@ async def test_no_call_is_lost_while_certificates_change(
             assert (await call(StringValue(str(calls)))).value
 
     async with (
-        Server([Service()], config=config) as server,
+        listening(Server([Service()], config=config), ssl=of_server[1]) as server,
         ConnectionPool(ssl=of_client[1], pool=PoolConfig()) as pool,
     ):
-        await server.start("127.0.0.1", 0, ssl=of_server[1])
         channel = pool.channel(f"127.0.0.1:{server.port}", retry=False)
         async with asyncio.TaskGroup() as group:
             for _ in range(8):

@@ -17,6 +17,7 @@ from orbit_lite.rpc import NotFound, ResourceExhausted
 from orbit_lite.services import GrpcHealthService, HealthState, HealthWatch, OrbitHealthService, ServingStatus
 from orbit_proto.grpc.health import v1
 from orbit_proto.orbit import shared
+from tests.helpers.waiting import settle
 
 pytestmark = pytest.mark.quick
 
@@ -26,8 +27,7 @@ SERVICE_UNKNOWN = ServingStatus.SERVICE_UNKNOWN
 
 async def is_silent(waiting: asyncio.Task[Any]) -> bool:
     """Check that nothing comes, however often the loop turns."""
-    for _ in range(10):
-        await asyncio.sleep(0)
+    await settle(10)
     return not waiting.done()
 
 

@@ -19,6 +19,7 @@ from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage import mark as mark_module
 from orbit_lite.storage.raft_log import create_store
 from tests import needs
+from tests.helpers.programs import run_python
 from tests.storage.entries import entry
 
 
@@ -208,8 +209,7 @@ except StoreFailed as error:
 @pytest.mark.parametrize("limit", [40_000, 100_000, 300_000])
 def test_a_full_disk_ends_the_writing_and_loses_nothing_acknowledged(tmp_path: Path, limit: int) -> None:
     pytest.importorskip("resource", reason="the size of files cannot be limited here")
-    command = [sys.executable, "-c", FULL_DISK, str(tmp_path / "store"), str(limit)]
-    result = subprocess.run(command, capture_output=True, text=True)
+    result = run_python("-c", FULL_DISK, str(tmp_path / "store"), str(limit), status=None)
     *acknowledged, last = result.stdout.splitlines()
     assert "not used any more since a write failed" in last, result.stderr
     with SqliteLogStore.open(tmp_path / "store", create=False) as store:

@@ -4,7 +4,6 @@ import io
 import json
 import logging
 import re
-import subprocess
 import sys
 import textwrap
 import time
@@ -27,6 +26,7 @@ from orbit_lite.telemetry.logs import (
     configure_logging,
     redact,
 )
+from tests.helpers.programs import run_python
 
 FORMATTERS: list[logging.Formatter] = [TextFormatter(), JsonFormatter()]
 
@@ -592,10 +592,7 @@ def test_an_actor_that_raises_and_a_worker_that_dies_are_seen_by_a_program_that_
         asyncio.run(call())
         run_workers(crash, workers=1, host="127.0.0.1")
     """
-    done = subprocess.run(
-        [sys.executable, "-c", textwrap.dedent(program)], capture_output=True, text=True, timeout=60, check=False
-    )
-    assert done.returncode == 0, done.stderr
+    done = run_python("-c", textwrap.dedent(program), timeout=60)
     assert "ERROR orbit_lite.actors: greet of Greeter:a raised ValueError" in done.stderr
     assert done.stderr.count("ValueError: no name") == 50
     assert "cell.py" not in done.stderr, "a traceback begins where the user's own code does"

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import textwrap
 from pathlib import Path
 
 import pytest
+
+from tests.helpers.programs import run_python
 
 PROJECT = """
     import asyncio, socket
@@ -48,8 +49,8 @@ _ALONE = ["-p", "no:asyncio", "-p", "no:hypothesispytest"]
 
 
 def run(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, *options, "-m", "pytest", "-q", "-p", "no:cacheprovider", *_ALONE, str(folder)]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    arguments = [*options, "-m", "pytest", "-q", "-p", "no:cacheprovider", *_ALONE, str(folder)]
+    return run_python(*arguments, status=None, cwd=folder)
 
 
 @pytest.mark.slow

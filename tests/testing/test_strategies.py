@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
-import subprocess
-import sys
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -40,6 +38,7 @@ from orbit_lite.testing import strategies as orbit
 from orbit_proto.grpc.health.v1 import HealthListResponse
 from orbit_proto.orbit.shared import KeyProto, MessageContentProto, NodeInfoProto
 from orbit_proto.orbit.transactions import TransactionVoteProto, VoteMessage
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.repeated(by="network")
 
@@ -255,7 +254,7 @@ def test_the_package_loads_without_hypothesis_and_the_strategies_say_what_to_ins
         "try:\n    import orbit_lite.testing.strategies\n"
         "except ModuleNotFoundError as error:\n    print(error)"
     )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    done = run_python("-c", program)
     assert done.stdout.strip() == 'orbit_lite.testing.strategies needs Hypothesis: pip install "orbit-lite[testing]"'
 
 
@@ -267,7 +266,7 @@ def test_all_names_of_the_package_load_without_hypothesis_and_a_check_says_what_
         "try:\n    asyncio.run(check_services([]))\n"
         "except ModuleNotFoundError as error:\n    print(error)"
     )
-    done = subprocess.run([sys.executable, "-P", "-c", program], capture_output=True, text=True, check=True)
+    done = run_python("-P", "-c", program)
     assert done.stdout.strip() == 'drawing messages needs Hypothesis: pip install "orbit-lite[testing]"'
 
 

@@ -1,11 +1,11 @@
 """Django's connections around steps. Its settings hold for a whole process, so each check has its own."""
 
-import subprocess
-import sys
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.skipif(find_spec("django") is None, reason="Django is not installed")
 
@@ -38,15 +38,12 @@ asyncio.run(main())
 @pytest.mark.slow
 def test_django_is_neither_imported_nor_configured(monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "no_such_settings")
-    done = subprocess.run([sys.executable, "-c", WITHOUT_SETTINGS], capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert run_python("-c", WITHOUT_SETTINGS).stderr == ""
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(200)
 @pytest.mark.skipif(find_spec("psycopg") is None, reason="psycopg is not installed")
 def test_stale_connections_are_closed_around_all_kinds_of_steps(postgres):
-    command = [sys.executable, Path(__file__).with_name("django_app.py"), str(postgres.port)]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    done = run_python(Path(__file__).with_name("django_app.py"), str(postgres.port))
     assert "could not be closed" not in done.stderr

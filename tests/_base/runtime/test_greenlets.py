@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import ssl
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -15,10 +14,10 @@ from orbit_lite import OrbitNode, Server, actor
 from orbit_lite.node.security.enrolment import join
 from orbit_lite.security import JoinToken
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckResponse
+from tests.helpers.tls import PEM, server_context
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(find_spec("gevent") is None, reason="gevent is not installed")]
 
-PEM = str(Path(__file__).parents[2] / "rpc" / "localhost.pem")
 EXPECTED = {"together": 20, "stream": 50, "transaction": 3, "timeout": 1, "switch": (5, True), "coroutine": 1}
 
 
@@ -47,8 +46,6 @@ async def environment(tmp_path):
             for _ in range(50):
                 yield HealthCheckResponse()
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(PEM)
     node, file = (
         OrbitNode(port=0, actors=[Room], new_cluster=True, secure=True, data_dir=tmp_path / "n"),
         tmp_path / "f",
@@ -56,7 +53,7 @@ async def environment(tmp_path):
     async with node, Server([Health()]) as server:
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(file)
-        await server.start("127.0.0.1", 0, ssl=context)
+        await server.start("127.0.0.1", 0, ssl=server_context())
         places = {"FILE": file, "TLS_PORT": server.port, "PEM": PEM, "PYTHONPATH": Path(__file__).parent}
         yield {**os.environ, "HOME": str(tmp_path), **{name: str(value) for name, value in places.items()}}
 

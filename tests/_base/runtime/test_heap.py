@@ -2,10 +2,11 @@
 
 import os
 import platform
-import subprocess
 import sys
 
 import pytest
+
+from tests.helpers.programs import run_python
 
 on_glibc = pytest.mark.skipif(
     platform.libc_ver()[0] != "glibc" or sys.implementation.name != "cpython", reason="only glibc has that threshold"
@@ -36,21 +37,21 @@ print(resident() - before)
     ids=["large messages", "smaller messages", "turned off"],
 )
 def test_freed_memory_is_kept_as_far_as_the_messages_need_it(size, variables, is_kept):
-    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(size), "3"], env=os.environ | variables)
+    kept = run_python("-c", PROGRAM, str(size), "3", env=os.environ | variables).stdout
     assert (int(kept) > 8000) is is_kept
 
 
 @on_glibc
 @pytest.mark.parametrize(("way", "copies", "is_kept"), [("received", 3, True), ("sent", 2, True), ("sent", 3, False)])
 def test_a_sender_keeps_less_than_a_receiver(way, copies, is_kept):
-    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(4 << 20), str(copies), way])
+    kept = run_python("-c", PROGRAM, str(4 << 20), str(copies), way).stdout
     assert (int(kept) > 6000) is is_kept
 
 
 @on_glibc
 @pytest.mark.parametrize("way", ["received", "sent"])
 def test_at_most_16_mib_are_kept_however_large_a_message_was(way):
-    kept = subprocess.check_output([sys.executable, "-c", PROGRAM, str(64 << 20), "5", way])
+    kept = run_python("-c", PROGRAM, str(64 << 20), "5", way).stdout
     assert int(kept) < 16 << 10
 
 
@@ -68,5 +69,5 @@ def test_pypy_collects_less_often_unless_its_user_has_tuned_it(variables, is_rar
         print((gc.get_stats()._s.total_rawmalloced_memory - before) >> 20)
     """
     others = {name: value for name, value in os.environ.items() if not name.startswith("PYPY_GC")}
-    grown = int(subprocess.check_output([sys.executable, "-c", program], env=others | variables))
+    grown = int(run_python("-c", program, env=others | variables).stdout)
     assert (40 < grown < 70) if is_rarer else grown < 10

@@ -5,7 +5,6 @@ import json
 import os
 import re
 import runpy
-import ssl
 import subprocess
 import sys
 import threading
@@ -21,9 +20,11 @@ import pytest
 from orbit_lite import ConfigurationError, Indexed, OrbitNode, Server, actor
 from orbit_lite.rpc import ServerConfig
 from orbit_lite.services import GrpcHealthService
+from tests.helpers.loopback import listening
+from tests.helpers.tls import PEM, server_context
 
 ROOT = Path(__file__).parents[3]
-PROGRAM, PEM = Path(__file__).with_name("host_parts.py"), ROOT / "tests" / "rpc" / "localhost.pem"
+PROGRAM = Path(__file__).with_name("host_parts.py")
 PAGE = (ROOT / "docs" / "grpc" / "hosts.md").read_text(encoding="utf-8")
 NODES_PAGE = (ROOT / "docs" / "reference" / "clusters.md").read_text(encoding="utf-8")
 
@@ -51,10 +52,8 @@ class Bell:
 
 
 async def check_column(command, lacking, folder):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(PEM)
     async with OrbitNode(port=0, actors=[Bell], server=ServerConfig(compression="gzip")) as node, Server([]) as server:
-        await server.start("127.0.0.1", 0, ssl=context)
+        await server.start("127.0.0.1", 0, ssl=server_context())
         environment = {**os.environ, "TLS_PORT": str(server.port), "SSL_CERT_FILE": str(PEM)}
         command = [*command, str(node.port), lacking]
         errors = json.loads(await asyncio.to_thread(subprocess.check_output, command, cwd=folder, env=environment))
@@ -124,6 +123,5 @@ async def test_the_serverless_functions_of_the_page_connect_as_often_as_it_says(
             names["runner"].close()
         return answers, names["pool"].stats.endpoints[0].dials
 
-    async with Server([GrpcHealthService()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([GrpcHealthService()])) as server:
         assert await asyncio.to_thread(invoke, f"http://127.0.0.1:{server.port}") == (["SERVING"] * 3, dials)

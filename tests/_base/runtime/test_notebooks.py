@@ -7,6 +7,7 @@ import pytest
 from orbit_lite import OrbitNode
 from orbit_lite.rpc import Server
 from orbit_lite.services import GrpcHealthService
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.slow
 
@@ -36,8 +37,7 @@ def run_cell(tmp_path_factory):
 
 @pytest.fixture
 async def port():
-    async with Server([GrpcHealthService()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([GrpcHealthService()])) as server:
         yield server.port
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import gc
 import os
-import subprocess
 import sys
 from types import SimpleNamespace
 
 import pytest
 
 from orbit_lite._base.runtime.pauses import compile_early, limit_pauses
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot replace a process")
 SETTING = "PYPY_GC_INCREMENT_STEP"
@@ -45,7 +45,7 @@ def test_the_nursery_is_large_unless_the_user_has_set_it(given: dict[str, str], 
         "from orbit_lite._base.runtime.pauses import *; import gc; limit_pauses(); print(gc.get_stats().nursery_size)"
     )
     others = {name: value for name, value in os.environ.items() if not name.startswith("PYPY_GC")}
-    assert subprocess.check_output([sys.executable, "-c", code], env=others | given, text=True).strip() == size
+    assert run_python("-c", code, env=others | given).stdout.strip() == size
 
 
 @pytest.mark.usefixtures("started")

@@ -1,11 +1,11 @@
 """Two starts of one program have one digest, and a deploy has another."""
 
 import shutil
-import subprocess
-import sys
 import zipapp
 
 import pytest
+
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.quick
 
@@ -38,7 +38,7 @@ def program(tmp_path):
 
 
 def digest_of(program):
-    return subprocess.check_output([sys.executable, "-B", program], text=True)
+    return run_python("-B", program).stdout
 
 
 def test_folders_line_ends_and_archives_do_not_count(program, tmp_path):

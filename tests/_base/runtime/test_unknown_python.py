@@ -1,9 +1,8 @@
 """On an interpreter that the library does not know, it relies on none of its insides."""
 
-import subprocess
-import sys
-
 import pytest
+
+from tests.helpers.programs import run_python
 
 PROGRAM = """
 import asyncio, sys
@@ -36,5 +35,4 @@ asyncio.run(main())
 
 @pytest.mark.slow
 def test_calls_work_with_real_futures_and_no_method_counts_as_pure():
-    done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert run_python("-c", PROGRAM).stderr == ""

@@ -1,11 +1,9 @@
 """A child that a step forks has none of its node's signal handlers, locks or listeners."""
 
-import subprocess
-import sys
-
 import pytest
 
 from tests import needs
+from tests.helpers.programs import run_python
 
 PROGRAM = """
 import asyncio, multiprocessing, time
@@ -59,5 +57,5 @@ asyncio.run(main())
 @needs.fork
 @pytest.mark.pypy
 def test_a_forked_child_is_no_node(tmp_path):
-    done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True)
+    done = run_python("-c", PROGRAM, status=None, cwd=tmp_path)
     assert done.stdout.splitlines() == ["{-15} ACTIVE", "restarted beside 1"], done.stderr

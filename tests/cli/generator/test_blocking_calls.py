@@ -2,10 +2,9 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from types import SimpleNamespace
 
 import pytest
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 from orbit_lite import ConfigurationError, Executed, OrbitError, RetryConfig, SerializationError, Server
 from orbit_lite.rpc import (
@@ -18,6 +17,8 @@ from orbit_lite.rpc import (
     current_call,
     open_call,
 )
+from tests.helpers.echo import Service
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.pypy
 
@@ -76,10 +77,8 @@ def run(memos):
                 yield await answer(memo)
 
     async def run(program, **options):
-        async with Server([Memos()]) as server:
-            await server.start("127.0.0.1:0")
-            async with BlockingChannel(server.addresses[0], **options) as channel:
-                await asyncio.to_thread(program, memos.MemosBlockingStub(channel, metadata={"x-user": "ada"}))
+        async with listening(Server([Memos()])) as server, BlockingChannel(server.addresses[0], **options) as channel:
+            await asyncio.to_thread(program, memos.MemosBlockingStub(channel, metadata={"x-user": "ada"}))
         return events
 
     return run
@@ -239,11 +238,9 @@ def download(memos):
                 call.send_message(memos.Memo())
                 return program(call)
 
-        routes = {"/memos.Memos/List": Handler(handle, Cardinality.UNARY_STREAM, bytes, bytes)}
-        async with Server([SimpleNamespace(__mapping__=lambda: routes)]) as server:
-            await server.start("127.0.0.1:0")
-            async with BlockingChannel(server.addresses[0], **options) as channel:
-                return await asyncio.to_thread(read, channel)
+        service = Service(handle, Cardinality.UNARY_STREAM, message=bytes, path="/memos.Memos/List")
+        async with listening(Server([service])) as server, BlockingChannel(server.addresses[0], **options) as channel:
+            return await asyncio.to_thread(read, channel)
 
     return download
 

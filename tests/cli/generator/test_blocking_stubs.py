@@ -14,6 +14,7 @@ import pytest
 from orbit_lite import BalancedChannel, Channel, ConfigurationError, ConnectionPool, SerializationError, Server
 from orbit_lite.codec.well_known import Empty
 from orbit_lite.rpc import BlockingChannel, Deadline, DeadlineExceeded, Replies, current_call
+from tests.helpers.loopback import listening
 
 SCHEMA = """
 syntax = "proto3";
@@ -63,10 +64,8 @@ async def served(notes):
         async def channel(self, empty):
             pass
 
-    async with Server([Notes()]) as server:
-        await server.start("127.0.0.1:0")
-        async with BlockingChannel(server.addresses[0]) as channel:
-            yield channel
+    async with listening(Server([Notes()])) as server, BlockingChannel(server.addresses[0]) as channel:
+        yield channel
 
 
 async def in_a_thread(notes, program):

@@ -6,11 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite import Channel, Server, Status
+from orbit_lite import Server, Status
 from orbit_lite.codec import EncodeError, decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.well_known import FieldMask
 from orbit_lite.errors import ConversionError, Executed, OrbitError
+from tests.helpers.loopback import connected_to
 
 pytestmark = [pytest.mark.pypy]
 
@@ -173,11 +174,9 @@ async def test_the_caller_of_a_handler_gets_invalid_argument_for_a_wrong_path(bo
             update.mask.apply(update.book, book)
             return book
 
-    async with Server([Books()]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            change = books.BooksStub(channel).change
-            assert (await change(books.Update(books.Book(title="new"), FieldMask(["title"])))).title == "new"
-            with pytest.raises(OrbitError, match="titel") as raised:
-                await change(books.Update(books.Book(), FieldMask(["titel"])))
+    async with connected_to(Server([Books()])) as channel:
+        change = books.BooksStub(channel).change
+        assert (await change(books.Update(books.Book(title="new"), FieldMask(["title"])))).title == "new"
+        with pytest.raises(OrbitError, match="titel") as raised:
+            await change(books.Update(books.Book(), FieldMask(["titel"])))
     assert (raised.value.code, raised.value.executed) == (Status.INVALID_ARGUMENT, Executed.YES)

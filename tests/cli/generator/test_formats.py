@@ -26,6 +26,7 @@ from orbit_lite.rpc import Server
 from orbit_lite.rpc.wire.details import StatusDetail, decoded
 from orbit_lite.services import reflection_services
 from orbit_lite.testing.strategies import protos
+from tests.helpers.loopback import listening
 
 IMPORTS = "".join(
     f'import "google/protobuf/{name}.proto";'
@@ -252,8 +253,7 @@ async def test_tools_send_show_and_describe_an_extension_from_a_file_that_the_se
         return await asyncio.to_thread(subprocess.check_output, [*command, *words], text=True)
 
     descriptors = [(made.folder / "descriptors.binpb").read_bytes()]
-    async with Server([Trips(), *reflection_services(["transit.Trips"], descriptors=descriptors)]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Trips(), *reflection_services(["transit.Trips"], descriptors=descriptors)])) as server:
         address = f"127.0.0.1:{server.port}"
         trip = {"[metro.train]": "A12", "stops": {"1": {"id": 1, "[metro.Line.platform]": "2"}}}
         assert json.loads(await run("-d", json.dumps(trip), address, "transit.Trips/Echo")) == trip

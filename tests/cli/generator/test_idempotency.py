@@ -4,6 +4,7 @@ from collections import Counter
 from contextlib import suppress
 
 from orbit_lite.rpc import ConnectionPool, Server, TransportConfig, Unavailable, current_call
+from tests.helpers.loopback import listening
 
 SCHEMA = """syntax = "proto3"; package levels; message Item {}
 service Shop {
@@ -26,8 +27,7 @@ async def test_a_pool_retries_the_methods_with_an_idempotency_level(make):
         get = put = pay = ship = fail
 
     config = TransportConfig(retry_attempts=1, retry_backoff_initial=0.001)
-    async with Server([Shop()]) as server, ConnectionPool(config) as pool:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Shop()])) as server, ConnectionPool(config) as pool:
         stub = levels.ShopStub(pool.channel(server.addresses[0]))
         for method in stub.get, stub.put, stub.pay, stub.ship:
             with suppress(Unavailable):

@@ -16,6 +16,7 @@ from orbit_lite.codec.text import from_text, to_text
 from orbit_lite.errors import OrbitError, ParseError
 from orbit_lite.rpc import Server
 from tests import needs
+from tests.helpers.loopback import listening
 
 pytest.importorskip("google.protobuf.json_enumvalue_options_pb2", reason="it needs protobuf 7.36")
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory, text_format
@@ -105,8 +106,7 @@ async def test_call_reads_writes_and_describes_the_names(orbit, tmp_path):
             return {"/shop.Shop/Echo": Handler(self.echo, Cardinality.UNARY_UNARY, bytes, bytes)}
 
     (tmp_path / "set").write_bytes(descriptor_pb2.FileDescriptorSet(file=[shop()]).SerializeToString())
-    async with Server([Echo()]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([Echo()])) as server:
         call = "call", f"127.0.0.1:{server.port}", "--descriptors", tmp_path / "set"
         echoed = await asyncio.to_thread(
             orbit, *call, "shop.Shop/Echo", "-d", '{"sizes": ["none", "SIZE_M", "SIZE_S"]}'

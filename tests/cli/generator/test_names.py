@@ -2,7 +2,6 @@
 
 import dataclasses
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -13,7 +12,9 @@ from hypothesis import strategies as st
 
 from orbit_lite.cli.generator import names
 from orbit_lite.codec.json import from_json, to_json
-from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc import Server
+from tests.helpers.loopback import connected_to
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.quick
 
@@ -113,16 +114,14 @@ async def test_methods_of_each_kind_reach_their_handlers(awkward):
         async def import_(self, order):
             return order
 
-    async with Server([Shop()]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            stub = module.Shop_Stub(channel)
-            assert (await stub.timeout_(module.Metadata())).int == 1
-            assert await stub.float(order_iterator=[module.Order(int=2)]) == Empty()
-            assert [order.int async for order in stub.dict_(Timestamp(nanos=3))] == [3]
-            assert [item.id async for item in stub.dict([module.Order_Item("four")])] == [4]
-            with pytest.warns(DeprecationWarning, match="import_ is deprecated"):
-                await stub.import_(module.Order())
+    async with connected_to(Server([Shop()])) as channel:
+        stub = module.Shop_Stub(channel)
+        assert (await stub.timeout_(module.Metadata())).int == 1
+        assert await stub.float(order_iterator=[module.Order(int=2)]) == Empty()
+        assert [order.int async for order in stub.dict_(Timestamp(nanos=3))] == [3]
+        assert [item.id async for item in stub.dict([module.Order_Item("four")])] == [4]
+        with pytest.warns(DeprecationWarning, match="import_ is deprecated"):
+            await stub.import_(module.Order())
 
 
 @pytest.mark.slow
@@ -140,8 +139,7 @@ def test_a_type_checker_passes_the_output_and_finds_a_wrong_use(make, checker):
         f"from {none.name}.awkward.in_ import None_, Order\nOrder(from_=None_.True_)\n", encoding="utf-8"
     )
     options = ["--strict"] if checker == "mypy" else ["--pythonpath", sys.executable, "--outputjson"]
-    command = [sys.executable, "-m", checker, *options, name, none.name, "use.py", "enums.py"]
-    said = subprocess.run(command, cwd=root, capture_output=True, text=True).stdout
+    said = run_python("-m", checker, *options, name, none.name, "use.py", "enums.py", status=None, cwd=root).stdout
     assert ("Found 1 error " if checker == "mypy" else '"errorCount": 1,') in said, said
     assert "use.py" in said
 

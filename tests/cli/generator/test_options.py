@@ -4,7 +4,6 @@ import copy
 import json
 import pickle
 import shutil
-import subprocess
 import sys
 
 import pytest
@@ -12,6 +11,7 @@ import pytest
 from orbit_lite.codec.descriptors import DescriptorError, SymbolNotFound
 from orbit_lite.codec.extensions import options_of
 from orbit_proto.orbit.shared import NodeIdProto
+from tests.helpers.programs import run_python
 
 RULES = """syntax = "proto3";
 package rules;
@@ -82,7 +82,7 @@ def shop(made):
 
 
 def run(program, folder):
-    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, text=True).split()
+    return run_python("-c", program, cwd=folder).stdout.split()
 
 
 def test_each_kind_of_declaration_has_its_options(rules, shop):
@@ -210,8 +210,8 @@ def test_a_type_checker_knows_the_message_and_the_value_of_an_extension(make, ch
     default, none = (make(RULES, SHOP, nullable=style).folder for style in (False, True))
     (default.parent / "typed.py").write_text(TYPED.format(default.name, none.name), encoding="utf-8")
     options = ["--strict", "--output=json"] if checker == "mypy" else ["--pythonpath", sys.executable, "--outputjson"]
-    command = [sys.executable, "-m", checker, *options, default.name, none.name, "typed.py"]
-    said = subprocess.run(command, cwd=default.parent, capture_output=True, text=True).stdout
+    arguments = ["-m", checker, *options, default.name, none.name, "typed.py"]
+    said = run_python(*arguments, status=None, cwd=default.parent).stdout
     if checker == "mypy":
         found = [(error["file"], error["line"]) for error in map(json.loads, said.splitlines())]
     else:

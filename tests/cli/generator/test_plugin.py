@@ -15,6 +15,7 @@ from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import FileSet
 from orbit_lite.codec.json import from_json
 from orbit_lite.errors import OrbitError
+from tests.helpers.programs import run_python
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -74,7 +75,7 @@ def test_the_plugin_takes_edition_2024_and_the_files_of_the_library(tmp_path):
     (out := tmp_path / "out").mkdir()
     options = f"--plugin={Path(sys.executable).with_name('protoc-gen-orbit-lite')}", f"--orbit-lite_out={out}"
     include = f"-I{tmp_path}", f"-I{Path(__file__).parents[3] / 'schema'}"
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *include, *options, "a.proto"], check=True)
+    run_python("-m", "grpc_tools.protoc", *include, *options, "a.proto")
     by_plugin, by_command = protoc.read_tree(out), protoc.generate(["a.proto"], include=[tmp_path]).files
     assert by_plugin.keys() == by_command.keys()
     for module in (Path("__init__.py"), Path("orbit/shared/__init__.py")):

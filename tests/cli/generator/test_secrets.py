@@ -3,7 +3,6 @@
 import dataclasses
 import math
 import re
-import subprocess
 import sys
 import traceback
 from pathlib import Path
@@ -19,6 +18,7 @@ from orbit_lite.codec.json import JsonError, from_json, to_json
 from orbit_lite.codec.text import from_text, to_text
 from orbit_lite.codec.well_known import FieldMask, Struct, Timestamp, Value
 from orbit_lite.errors import ParseError
+from tests.helpers.programs import run_python
 
 pytestmark = [pytest.mark.pypy]
 
@@ -144,7 +144,7 @@ def test_a_subclass_that_is_a_dataclass_hides_the_secret_too(vault):
 @pytest.mark.slow
 def test_the_digest_differs_in_another_process_so_guesses_cannot_be_tested(made, vault):
     program = f"from {vault.__name__} import Login; print(Login(password='a'), end='')"
-    shown = subprocess.check_output([sys.executable, "-c", program], cwd=made.folder.parent, text=True)
+    shown = run_python("-c", program, cwd=made.folder.parent).stdout
     assert re.fullmatch(rf"Login\(password={DIGEST}\)", shown)
     assert shown != str(vault.Login(password="a"))
 
@@ -301,7 +301,7 @@ def test_the_plugin_redacts_as_the_command_does(tmp_path):
     (tmp_path / "out").mkdir()
     plugin = Path(sys.executable).with_name("protoc-gen-orbit-lite")
     options = [f"--plugin={plugin}", "--orbit-lite_out=out", "--orbit-lite_opt=unset=none,redact=csi_secret"]
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", "-I.", *options, "csi.proto"], cwd=tmp_path, check=True)
+    run_python("-m", "grpc_tools.protoc", "-I.", *options, "csi.proto", cwd=tmp_path)
     module = Path("csi/v1/__init__.py")
     by_command = protoc.generate(["csi.proto"], include=[tmp_path], nullable=True, redact=["csi_secret"]).files[module]
     assert protoc.read_tree(tmp_path / "out")[module] == by_command

@@ -16,6 +16,7 @@ from orbit_lite import BalancedChannel, Channel, ConnectionPool, SerializationEr
 from orbit_lite.codec.well_known import Empty
 from orbit_lite.rpc import Deadline, Internal, Unimplemented, current_call, in_thread, open_call
 from orbit_proto.grpc.health.v1 import HealthStub
+from tests.helpers.loopback import listening
 
 SCHEMA = Path(__file__).parents[2] / "docs/annotated/programs/notes.proto"
 
@@ -50,10 +51,8 @@ def service(notes):
 
 @asynccontextmanager
 async def channel_to(service, kind=Channel):
-    async with Server([service]) as server:
-        await server.start("127.0.0.1:0")
-        async with kind(server.addresses[0]) as channel:
-            yield channel
+    async with listening(Server([service])) as server, kind(server.addresses[0]) as channel:
+        yield channel
 
 
 @asynccontextmanager

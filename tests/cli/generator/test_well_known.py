@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from orbit_lite.codec import DecodeError, decode, encode, well_known
 from orbit_lite.codec.well_known import Any, NanoDatetime, Struct, default
 from orbit_lite.rpc import Channel, Server
+from tests.helpers.loopback import listening
 
 pytestmark = pytest.mark.repeated(by="isolated")
 
@@ -138,10 +139,8 @@ async def test_a_handler_may_return_the_class_of_betterproto_on_either_server(ou
         async def ping(self, _):
             return pb.Empty()
 
-    async with Server([Events()]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            assert await ours.EventsStub(channel).ping(pb.Empty()) == pb.Empty()
+    async with listening(Server([Events()])) as server, Channel("127.0.0.1", server.port) as channel:
+        assert await ours.EventsStub(channel).ping(pb.Empty()) == pb.Empty()
     async with grpclib.server.Server([Events()]) as server:
         await server.start("127.0.0.1", unused_tcp_port)
         async with grpclib.client.Channel("127.0.0.1", unused_tcp_port) as channel:

@@ -34,6 +34,7 @@ from orbit_lite.services import (
     ServingStatus,
     reflection_services,
 )
+from tests.helpers.loopback import listening
 from tests.interop.js import peer as js
 
 pytestmark = [
@@ -197,8 +198,7 @@ async def js_client(config: ServerConfig | None = None, **options: object) -> As
     """options: grpc-js's channel options, with underscores for points."""
     echo, health = Echo(), HealthState(["a.Service"])
     services: list[Any] = [echo, GrpcHealthService(health)]
-    async with Server([*services, *reflection_services(["grpc.health.v1.Health"])], config=config) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([*services, *reflection_services(["grpc.health.v1.Health"])], config=config)) as server:
         assert server.port is not None
         async with relay_to(server.port) as relay, js.running() as peer:
             named = {name.replace("grpc_", "grpc.", 1): value for name, value in options.items()}

@@ -11,6 +11,7 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_lite import rpc
 from orbit_lite.errors import OrbitError
+from tests.helpers.loopback import listening
 
 BUY, LOOK = "/test.Shop/Buy", "/test.Shop/Look"
 CAPACITY, TIMEOUT, SECONDS = 20, 2, 16
@@ -66,8 +67,7 @@ async def shop():
 
 @pytest.fixture(params=["channel", "pool", "balanced"])
 async def channel(request, shop):
-    async with rpc.Server([shop]) as server, rpc.ConnectionPool() as pool:
-        await server.start("127.0.0.1", 0)
+    async with listening(rpc.Server([shop])) as server, rpc.ConnectionPool() as pool:
         address = server.addresses[0]
         async with rpc.Channel.from_url(address) as plain, rpc.BalancedChannel([address]) as balanced:
             yield {"channel": plain, "pool": pool.channel(address), "balanced": balanced}[request.param]

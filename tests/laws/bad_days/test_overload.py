@@ -8,11 +8,12 @@ import pytest
 
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, rpc
 from orbit_lite.raft import store_thread
-from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security import ClusterCredentials
 from orbit_lite.services import OrbitHealthService, raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit.shared import HealthCheckRequest, HealthServiceStub
 from tests import needs
+from tests.helpers.mutual_tls import files
 from tests.helpers.waiting import seconds_for
 from tests.laws.bad_days.stage import HOST, WRITE, Stock
 
@@ -38,8 +39,7 @@ def ssl(request):
     if request.param == "plain":
         return None
     issued = request.getfixturevalue("authority").issue(dns=HOST)
-    files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
-    return ClusterCredentials(files, "shop")
+    return ClusterCredentials(files(issued), "shop")
 
 
 async def serve(stock, port, services, ssl=None):

@@ -23,6 +23,7 @@ from orbit_lite.rpc import (
     Unavailable,
 )
 from orbit_lite.rpc.tracing import CallTracing
+from tests.helpers.loopback import listening
 
 DURATION = "rpc_client_call_duration_seconds"
 RETRY = RetryConfig(idempotent_methods={"/law.Counted/*"})
@@ -140,8 +141,7 @@ def service():
 
 @pytest.fixture
 async def server(service):
-    async with Server([service]) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([service])) as server:
         yield server
 
 

@@ -6,36 +6,34 @@ The tests count Python's function calls. A further way to wait is one more entry
 import asyncio
 import gc
 import socket
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import pytest
-from grpclib.const import Cardinality, Handler, Status
+from grpclib.const import Status
 
 import orbit_lite.grpcio as grpc
 from orbit_lite import rpc
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.assignment import Waiter
-from tests.helpers.loopback import listening
-from tests.helpers.tracing import on_each_call
+from tests.helpers.echo import Service
+from tests.helpers.loopback import closed_port, listening
+from tests.helpers.tracing import ComparedFuture, counted_calls
+from tests.helpers.waiting import cancel
 
 PATH = "/law.Calls/Wait"
 FOR_READY = {"methodConfig": [{"name": [{}], "waitForReady": True}]}
 PATIENT = rpc.TransportConfig(connect_timeout=600, keep_alive_interval=None, max_connections_per_endpoint=1)
 
 
-class Service:
-    async def wait(self, call):
-        request = await call.recv_message()
-        if request == b"shed":
-            await call.send_trailing_metadata(status=Status.UNAVAILABLE, metadata={"orbit-queued-ms": "1000"})
-            return
-        if request == b"fail":
-            raise rpc.Unavailable("broken")
-        await asyncio.Event().wait()
-
-    def __mapping__(self):
-        return {PATH: Handler(self.wait, Cardinality.UNARY_UNARY, bytes, bytes)}
+async def wait(call):
+    request = await call.recv_message()
+    if request == b"shed":
+        await call.send_trailing_metadata(status=Status.UNAVAILABLE, metadata={"orbit-queued-ms": "1000"})
+        return
+    if request == b"fail":
+        raise rpc.Unavailable("broken")
+    await asyncio.Event().wait()
 
 
 def address_of(listener):
@@ -44,7 +42,8 @@ def address_of(listener):
 
 async def full(stack):
     config = rpc.ServerConfig(max_concurrent_streams=2, max_queue_time=None)
-    server = await stack.enter_async_context(listening(rpc.Server([Service()], config=config)))
+    service = Service(wait, message=bytes, path=PATH)
+    server = await stack.enter_async_context(listening(rpc.Server([service], config=config)))
     return f"127.0.0.1:{server.port}"
 
 
@@ -53,8 +52,7 @@ async def silent(stack):
 
 
 async def down(stack):
-    reserved = stack.enter_context(socket.socket())
-    reserved.bind(("127.0.0.1", 0))
+    reserved = stack.enter_context(closed_port())
     return address_of(reserved)
 
 
@@ -123,37 +121,6 @@ WAITS = {
 }
 
 
-class ComparedFuture(asyncio.Future):
-    """Makes a search of a queue count, which otherwise calls no Python function."""
-
-    __hash__ = asyncio.Future.__hash__
-
-    def __eq__(self, other):
-        return self is other
-
-
-@contextmanager
-def counting():
-    """Yield a list whose only item becomes the number of function calls in the block."""
-    count = [0]
-
-    def note(code):
-        count[0] += 1
-
-    gc.disable()
-    try:
-        with on_each_call(note):
-            yield count
-    finally:
-        gc.enable()
-
-
-async def cancel(tasks):
-    for task in tasks:
-        assert task.cancel(), task.exception()
-    await asyncio.wait(tasks)
-
-
 async def start(call, count):
     tasks = [asyncio.ensure_future(call()) for _ in range(count)]
     for _ in range(40):  # until the first dial is over, or no longer waited for
@@ -172,7 +139,7 @@ async def call(request):
 async def test_waiting_costs_next_to_nothing(call):
     tasks = await start(call, 2000)
     gc.collect()  # on PyPy, a stuck queue collects garbage, and the finalizers of earlier tests' tasks would count
-    with counting() as count:
+    with counted_calls() as count:
         await asyncio.sleep(2)
     await cancel(tasks)
     assert count[0] < 15 * len(tasks)  # the dials take less, and to wake each call once takes more
@@ -188,7 +155,7 @@ async def test_cancelling_costs_the_same_among_many_calls(call, monkeypatch):
         tasks += await start(call, more)
         batches = []
         for _ in range(4):  # a dial may fall into one of them
-            with counting() as count:
+            with counted_calls() as count:
                 await cancel([tasks.pop() for _ in range(25)])
             batches.append(count[0])
         costs.append(min(batches))
@@ -199,7 +166,7 @@ async def test_cancelling_costs_the_same_among_many_calls(call, monkeypatch):
 @pytest.mark.slow
 async def test_a_call_that_fails_with_the_last_dial_sleeps_through_the_other_dials():
     async def cost_of(calls):
-        with counting() as count:
+        with counted_calls() as count:
             errors = await asyncio.gather(*[made.pick() for _ in range(calls)], return_exceptions=True)
         assert all(isinstance(error, ConnectError) for error in errors)
         return count[0]

@@ -15,10 +15,9 @@ import orbit_lite.grpcio as grpc
 from orbit_lite import rpc
 from orbit_lite.codec import ServiceStub, encode
 from orbit_lite.rpc._stubs import BlockingServiceStub
-from tests.laws.neighbours.scene import KINDS, PATHS, RETRY, Echo
+from tests.laws.neighbours.scene import HEDGING, KINDS, PATHS, RETRY, Echo
 
 QUICK = rpc.TransportConfig(retry_backoff_initial=0.001)
-HEDGING = {"maxAttempts": 3, "hedgingDelay": "20s", "nonFatalStatusCodes": ["UNAVAILABLE"]}
 
 
 class Recorder(Echo):
@@ -37,11 +36,7 @@ class Recorder(Echo):
         attempt = self.attempts
         values = [request.value async for request in call]
         self.seen.append((values, call.metadata.get("key-bin")))
-        if attempt <= self.refusals:
-            raise rpc.Unavailable("try again")
-        if attempt <= self.stalls:
-            self.has_stalled.set()
-            await asyncio.Event().wait()
+        await self.refuse_or_stall(attempt)
         await call.send_message(BytesValue(values[-1]))
 
     def __mapping__(self):

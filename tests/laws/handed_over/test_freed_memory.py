@@ -16,7 +16,7 @@ from betterproto.lib.google.protobuf import BytesValue
 
 import orbit_lite.grpcio as grpc
 from orbit_lite import OrbitError, rpc
-from tests.laws.calls.server import PEM
+from tests.helpers.tls import server_context, trusting
 from tests.laws.handed_over.scene import cells, connect
 from tests.laws.neighbours.scene import HOST, KINDS, PATHS
 
@@ -101,9 +101,8 @@ def watched_contexts(made):
             made.add(self)
             super().do_handshake()
 
-    serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    serving.load_cert_chain(PEM)
-    calling = ssl.create_default_context(cafile=PEM)
+    serving = server_context()
+    calling = trusting()
     serving.sslobject_class = calling.sslobject_class = Watched
     return serving, calling
 

@@ -19,6 +19,7 @@ from orbit_lite.storage import SqliteLogStore
 from orbit_proto.orbit.shared import ConnectionServiceBase, ConnectionServiceStub, MessageProto, NodeIdProto
 from orbit_proto.orbit.transactions import BroadcastMessageResponse, TransactionMessageResponse, TransactionServiceBase
 from tests.helpers.loopback import connected_to, listening
+from tests.helpers.machines import EchoingLedger
 from tests.laws.handed_over.scene import RETRYING, cells, connect
 from tests.laws.neighbours.scene import HOST
 
@@ -129,24 +130,11 @@ async def test_a_handler_may_reuse_its_reply(handler):
     assert keys == [str(number) for number in range(100)]
 
 
-class Last:
-    """A state machine that answers with its command."""
-
-    def apply(self, index, data):
-        return bytes(data)
-
-    def snapshot(self):
-        return b""
-
-    def restore(self, data):
-        pass
-
-
 async def test_a_proposal_counts_as_it_was_when_it_began(tmp_path):
     node = NodeId("a")
     command = bytearray(b"first")
     with SqliteLogStore.open(tmp_path / "a.raft") as store:
-        consensus = RaftConsensus(node, [node], store=store, machines={"last": Last()})
+        consensus = RaftConsensus(node, [node], store=store, machines={"last": EchoingLedger()})
         async with GrpcRaftTransport(node, {}) as transport, consensus:
             await consensus.start(transport)
             asyncio.get_running_loop().call_soon(command.clear)

@@ -10,6 +10,7 @@ from orbit_lite import GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, sta
 from orbit_lite.raft import ChangeRefused, Configuration, Member, RaftConfig
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
+from tests.helpers.machines import Tally
 
 #: Without trailing entries, a member that has missed a snapshot's entries needs that snapshot.
 CONFIG = RaftConfig(
@@ -29,20 +30,6 @@ def founded_store(founders, store_id=""):
 
     configuration = Configuration("default", tuple(map(Member, founders)), founding_id("default", founders, ""))
     return MemoryLogStore(store_id, bootstrap_state(configuration))
-
-
-class Tally:
-    count = 0
-
-    def apply(self, index, data):
-        self.count += 1
-        return self.snapshot()
-
-    def snapshot(self):
-        return b"%d" % self.count
-
-    def restore(self, data):
-        self.count = int(data)
 
 
 @dataclass(eq=False)

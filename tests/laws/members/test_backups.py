@@ -16,7 +16,7 @@ from orbit_lite.rpc import Unavailable
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, describe, export_snapshot, import_snapshot
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
-from tests.laws.members.cluster import Tally
+from tests.helpers.machines import Tally
 
 pytestmark = pytest.mark.pypy
 

@@ -6,12 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_lite import GrpcRaftTransport, NodeId, RaftConsensus, start_raft_server
+from orbit_lite import NodeId, RaftConsensus
 from orbit_lite.raft import NotLeader, WipedNode
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
+from tests.helpers.machines import Tally
+from tests.helpers.raft import on_a_socket
 from tests.helpers.waiting import until
-from tests.laws.members.cluster import CONFIG, PATIENCE, Tally, known_stores
+from tests.laws.members.cluster import CONFIG, PATIENCE, known_stores
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
 
@@ -35,10 +37,7 @@ class Founders:
                 name, list(map(NodeId, founders)), config, store=self.stores[key], machines={"tally": Tally()}
             )
             cleanup = self._running[key] = AsyncExitStack()
-            transport = await cleanup.enter_async_context(GrpcRaftTransport(name, self.addresses))
-            await cleanup.enter_async_context(node)
-            await node.start(transport)
-            await cleanup.enter_async_context(await start_raft_server(node, self.addresses[name]))
+            await cleanup.enter_async_context(on_a_socket(node, self.addresses))
 
     async def stop(self, keys):
         for key in keys:

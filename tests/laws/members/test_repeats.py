@@ -9,56 +9,47 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from orbit_lite import ConfigurationError, NodeId, RaftConsensus
+from orbit_lite import ConfigurationError, RaftConsensus
 from orbit_lite.errors import Executed, IdempotencyKeyReused
 from orbit_lite.raft import RaftConfig, SessionForgotten
 from orbit_lite.raft.sessions import WINDOW
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
-from orbit_lite.testing.network import MemoryNetwork
-from tests.laws.members.cluster import Tally
+from tests.helpers.machines import Tally
+from tests.helpers.raft import NAMES, Lab
 
 pytestmark = pytest.mark.pypy
 
-NAMES = [NodeId(name) for name in "abc"]
 CONFIG = RaftConfig(max_sessions=5, snapshot_trailing_entries=0)
 
 
-class Members:
-    def __init__(self):
-        self.network = MemoryNetwork()
-        self.stores = {name: MemoryLogStore() for name in NAMES}
-        self.tallies = {}
+class Members(Lab):
+    """Each has the machines `tally` and `other`."""
 
-    async def start(self, name):
-        self.tallies[name] = Tally()
-        machines = {"tally": self.tallies[name], "other": Tally()}
-        node = RaftConsensus(name, NAMES, CONFIG, store=self.stores[name], machines=machines)
-        await self.network.start(node)
-        return node
+    async def add(self, name, founders=NAMES):
+        self.ledgers[name] = Tally()
+        machines = {"tally": self.ledgers[name], "other": Tally()}
+        store = self.stores.setdefault(name, MemoryLogStore())
+        return await self.connect(RaftConsensus(name, founders, CONFIG, store=store, machines=machines))
 
     async def restart(self, node):
         await self.network.stop(node)
-        return await self.start(node.node_id)
+        return await self.add(node.node_id)
 
     async def counts(self):
-        for node in self.network.nodes.values():
+        for node in self.nodes.values():
             await node.read()
-        return {tally.count for tally in self.tallies.values()}
+        return {tally.count for tally in self.ledgers.values()}
 
 
 @asynccontextmanager
 async def cluster():
     """Yield the members, the leader and a follower."""
-    members = Members()
-    try:
-        nodes = [await members.start(name) for name in NAMES]
+    async with Members() as members:
+        nodes = await members.found()
         await nodes[0].read()
-        leader, follower, _ = sorted(nodes, key=lambda node: not node.is_leader())
+        leader, follower, _ = members.by_role()
         yield members, leader, follower
-    finally:
-        for node in list(members.network.nodes.values()):
-            await members.network.stop(node)
 
 
 @pytest.mark.parametrize("client", ["cashier", "~cashier"])

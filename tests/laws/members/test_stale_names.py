@@ -5,10 +5,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
+from orbit_lite import NodeId, RaftConfig, RaftConsensus
 from orbit_lite.storage import SqliteLogStore
 from tests.helpers.machines import Ledger
 from tests.helpers.name_server import HOSTS, MOVED, NEEDS_NAMES, names
+from tests.helpers.raft import on_a_socket
 from tests.helpers.waiting import until
 
 __all__ = ["names"]  # fixtures
@@ -30,10 +31,8 @@ def member(tmp_path, reserve_port):
             node = RaftConsensus(
                 NodeId(name), list(founders), QUICK, store=store, machines={"data": Ledger()}, **options
             )
-            async with GrpcRaftTransport(node.node_id, {one: addresses[one] for one in founders}) as transport, node:
-                await node.start(transport)
-                async with await start_raft_server(node, f"{host}:{port}"):
-                    yield node
+            async with on_a_socket(node, {one: addresses[one] for one in founders}, f"{host}:{port}"):
+                yield node
 
     return run
 

@@ -10,7 +10,8 @@ from dataclasses import replace
 import pytest
 
 from orbit_lite.raft import NotLeader
-from tests.helpers.tracing import on_each_call
+from tests.helpers.tracing import counted_calls
+from tests.helpers.waiting import cancel
 from tests.laws.members import cluster as members
 
 pytestmark = [pytest.mark.pypy, pytest.mark.usefixtures("idle_time")]
@@ -45,21 +46,9 @@ async def unnoticed_death(cluster, monkeypatch):
 
 async def calls_during(work):
     """Return how many functions this thread calls while it awaits `work`."""
-    calls = 0
-
-    def count(code):
-        nonlocal calls
-        calls += 1
-
-    with on_each_call(count):
+    with counted_calls() as count:
         await work
-    return calls
-
-
-async def cancel(waiters):
-    for waiter in waiters:
-        assert waiter.cancel(), "it has not waited"
-    await asyncio.wait(waiters)
+    return count[0]
 
 
 @pytest.mark.parametrize("many", [1000, pytest.param(10_000, marks=pytest.mark.slow)])

@@ -50,12 +50,15 @@ class Echo(AsyncExitStack):
         attempt = self.attempts
         requests = [request.value async for request in call]
         self.whole_uploads.append(requests)
+        await self.refuse_or_stall(attempt)
+        await call.send_message(WORD)
+
+    async def refuse_or_stall(self, attempt):
         if attempt <= self.refusals:
             raise rpc.Unavailable("try again")
         if attempt <= self.stalls:
             self.has_stalled.set()
             await asyncio.Event().wait()
-        await call.send_message(WORD)
 
     def __mapping__(self):
         return {PATHS[kind]: Handler(self.answer, KINDS[kind], StringValue, StringValue) for kind in KINDS}

@@ -10,6 +10,7 @@ import pytest
 
 import orbit_lite.grpcio as grpc
 from orbit_lite import OrbitError, rpc
+from tests.helpers.waiting import settle
 from tests.laws.neighbours.scene import CLIENTS, RETRYING, STUBS, WORD, connect
 
 UPLOADS = ["stream_unary", "stream_stream"]
@@ -29,8 +30,7 @@ class Source:
                 yield WORD
             await self.wait()
         finally:
-            for _ in range(5):  # a second cancellation would interrupt the cleanup
-                await asyncio.sleep(0)
+            await settle(5)  # a second cancellation would interrupt the cleanup
             self.is_closed.set()
 
     async def wait(self):

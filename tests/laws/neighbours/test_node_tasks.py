@@ -9,7 +9,8 @@ import pytest
 from orbit_lite import OrbitClient, OrbitError, OrbitNode, actor, rpc
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import deadline_scope
-from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security import ClusterCredentials
+from tests.helpers.mutual_tls import files
 
 pytestmark = pytest.mark.usefixtures("watched")
 
@@ -47,8 +48,7 @@ async def test_a_node_whose_actor_fails_and_which_then_stops(tmp_path, has_disk)
 
 async def test_the_check_of_certificates(authority):
     issued = authority.issue(Identity("bank", "a", frozenset({Role.NODE})).uri)
-    files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
-    credentials = ClusterCredentials(files, "bank")
+    credentials = ClusterCredentials(files(issued), "bank")
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await credentials.watch(0.001)

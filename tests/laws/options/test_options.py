@@ -2,8 +2,6 @@
 
 import asyncio
 import re
-import socket
-import ssl
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -12,10 +10,11 @@ import pytest
 from orbit_lite import BreakerOpen, ConfigurationError, ConnectError, Executed, OrbitError, rpc
 from orbit_lite.rpc.client import options
 from orbit_lite.rpc.tracing import CallTracing
+from tests.helpers.loopback import closed_port
+from tests.helpers.tls import server_context, trusting
 from tests.laws.options.scene import BALANCING, CLIENTS, KINDS, RETRYING, Recorder, balanced, reserved
 
 ROOT = Path(__file__).parents[3]
-PEM = ROOT / "tests/rpc/localhost.pem"
 NO_RETRIES = rpc.TransportConfig(retry_attempts=0)
 SOME_KINDS = ["unary_unary", "stream_stream"]
 
@@ -32,15 +31,9 @@ async def server():
 @pytest.fixture
 async def secure():
     """A server whose certificate is for `localhost`. Its `address` has the IP address instead."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(PEM)
     async with Recorder() as recorder:
-        await recorder.start(ssl=context)
+        await recorder.start(ssl=server_context())
         yield recorder
-
-
-def trusting():
-    return ssl.create_default_context(cafile=PEM)
 
 
 def test_each_option_has_its_law_here_and_its_row_in_the_reference():
@@ -181,8 +174,7 @@ async def test_tracing_sends_the_calls_span(client, server, spans):
 @every_client
 async def test_wait_for_ready_outlasts_a_server_that_is_down(client, kind):
     async with Recorder() as server:
-        port = server.enter_context(socket.socket())
-        port.bind(("127.0.0.1", 0))  # it refuses connections until the server listens there
+        port = server.enter_context(closed_port())  # it refuses connections until the server listens there
         address = f"127.0.0.1:{port.getsockname()[1]}"
         with pytest.raises(ConnectError):
             await server.call(await client(server, address, config=NO_RETRIES), kind, timeout=60)
@@ -198,8 +190,7 @@ async def test_wait_for_ready_outlasts_a_server_that_is_down(client, kind):
 
 @every_client
 async def test_wait_for_ready_ends_when_the_client_closes(client):
-    with socket.socket() as port:
-        port.bind(("127.0.0.1", 0))
+    with closed_port() as port:
         async with Recorder() as server:
             channel = await client(server, f"127.0.0.1:{port.getsockname()[1]}", wait_for_ready=True)
             waiting = [asyncio.ensure_future(server.call(channel, timeout=600)) for _ in range(2)]

@@ -11,6 +11,8 @@ from orbit_lite import Channel, ConnectionPool, GrpcRaftTransport, NodeId, Orbit
 from orbit_lite.rpc import AsgiServer, current_call, in_thread
 from orbit_lite.services import raft_services
 from orbit_lite.storage import MemoryLogStore
+from tests.helpers.loopback import closed_port, listening
+from tests.helpers.machines import Tally
 from tests.rpc.web.hosting import hosted
 
 PAY = "/shop.Payments/Pay"
@@ -48,22 +50,6 @@ class Service:
         return {self.path: Handler(self.serve, kind, bytes, bytes)}
 
 
-class Total:
-    """A state machine that adds up its commands."""
-
-    total = 0
-
-    def apply(self, index, data):
-        self.total += int(data)
-        return b""
-
-    def snapshot(self):
-        return b"%d" % self.total
-
-    def restore(self, data):
-        self.total = int(data)
-
-
 def raising(error):
     """Return a handler's work that raises the error."""
 
@@ -95,8 +81,7 @@ class Scene(AsyncExitStack):
             pytest.importorskip("uvicorn")
             server = await self.enter_async_context(AsgiServer([service], **options))
             return (await self.enter_async_context(hosted(server))).url
-        server = await self.enter_async_context(Server([service], **options))
-        await server.start("127.0.0.1", 0)
+        server = await self.enter_async_context(listening(Server([service], **options)))
         return f"http://127.0.0.1:{server.port}"
 
     async def channel(self, url):
@@ -111,8 +96,7 @@ class Scene(AsyncExitStack):
 
     def closed_port(self):
         """Return the URL of a port that refuses connections."""
-        bound = self.enter_context(socket.socket())
-        bound.bind(("127.0.0.1", 0))
+        bound = self.enter_context(closed_port())
         return f"http://127.0.0.1:{bound.getsockname()[1]}"
 
     async def members(self, names):
@@ -122,7 +106,7 @@ class Scene(AsyncExitStack):
         members = []
         for node, bound in sockets.items():
             transport = await self.enter_async_context(GrpcRaftTransport(node, addresses))
-            consensus = RaftConsensus(node, list(addresses), store=MemoryLogStore(), machines={"total": Total()})
+            consensus = RaftConsensus(node, list(addresses), store=MemoryLogStore(), machines={"total": Tally()})
             await self.enter_async_context(consensus)
             await consensus.start(transport)
             server = await self.enter_async_context(Server(raft_services(consensus)))

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from releases import environment
+from tests.helpers.waiting import until
 
 
 @asynccontextmanager
@@ -31,8 +32,7 @@ async def running(folder, code=None, **options):
 
 async def until_waiting(folder, names):
     """Wait until each piece of work has booked its second payment."""
-    while not all((folder / f"waits {name}").exists() for name in names):  # noqa: ASYNC110
-        await asyncio.sleep(0.05)
+    await until(lambda: all((folder / f"waits {name}").exists() for name in names), every=0.05, within=None)
 
 
 async def end_of(client, name, has_ended=lambda is_parked, _: is_parked):

@@ -3,8 +3,6 @@
 import asyncio
 import functools
 import socket
-import subprocess
-import sys
 from dataclasses import dataclass
 
 import grpclib.events
@@ -16,6 +14,7 @@ from grpclib.const import Cardinality, Handler
 from orbit_lite import Channel, ConfigurationError, Executed, OrbitError, Server
 from orbit_lite.rpc import AsgiServer, ServerApp, Unauthenticated, in_thread
 from orbit_proto.orbit.shared import HealthCheckRequest, HealthCheckResponse, HealthServiceBase, HealthServiceStub
+from tests.helpers.programs import run_python
 
 CHECK = "/orbit.shared.HealthService/Check"
 
@@ -232,7 +231,7 @@ from unittest.mock import MagicMock
 sys.modules["grpclib.server"] = {stand_in}
 import orbit_lite
 """
-    subprocess.run([sys.executable, "-c", program], check=True)
+    run_python("-c", program)
 
 
 @pytest.mark.slow
@@ -258,7 +257,7 @@ async def main():
             print(error.status.name, type(grpclib.server.__loader__) is type(grpclib.__loader__))
 asyncio.run(main())
 """
-    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["PERMISSION_DENIED", "True"]
+    assert run_python("-c", program).stdout.split() == ["PERMISSION_DENIED", "True"]
 
 
 def declared(call) -> None:

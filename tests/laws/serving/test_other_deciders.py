@@ -10,11 +10,12 @@ import pytest
 from orbit_lite.actors.wire.calls import write_call
 from orbit_lite.errors import AuthenticationError, ConfigurationError, Executed, OrbitError
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, NodeId, Role
-from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc import Server
 from orbit_lite.security import ClusterCredentials
 from orbit_lite.services import InvocationStream, OrbitConnectionService, OrbitTransactionService
 from orbit_proto.orbit.lite import ActorsStub, InvokeRequest
 from orbit_proto.orbit.transactions import TransactionServiceStub
+from tests.helpers.loopback import connected_to
 from tests.helpers.mutual_tls import ask, context, files
 from tests.services.transactions.participant import Participant, broadcast, request
 
@@ -64,10 +65,8 @@ class Host:
 
 @asynccontextmanager
 async def serving(service, **options):
-    async with Server([service], **options) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            yield channel
+    async with connected_to(Server([service], **options)) as channel:
+        yield channel
 
 
 # Each of these returns whether a caller gets in.

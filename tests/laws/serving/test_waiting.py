@@ -5,18 +5,18 @@ The cost is the number of lines that the server's thread runs. All ways of servi
 
 import asyncio
 import gc
-import sys
 import threading
 from contextlib import asynccontextmanager, closing
-from types import SimpleNamespace
 
 import pytest
-from grpclib.const import Handler
 from hyperframe.frame import RstStreamFrame
 
 from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import Server, ServerConfig, in_thread
 from orbit_lite.rpc.link import budget
+from tests.helpers.echo import Service
+from tests.helpers.loopback import listening
+from tests.helpers.tracing import ComparedFuture, counted_lines
 from tests.laws.serving.callers import UNARY
 from tests.laws.serving.paced import PacedNative
 from tests.laws.serving.ways import PATIENCE
@@ -31,35 +31,16 @@ QUEUES = {
 }
 
 
-class ComparedFuture(asyncio.Future):
-    """Makes the search of a list show as lines."""
-
-    __hash__ = asyncio.Future.__hash__
-
-    def __eq__(self, other):
-        return self is other
-
-
 class Loop(asyncio.SelectorEventLoop):
     def create_future(self):
         return ComparedFuture(loop=self)
 
 
 async def lines_of(work):
-    lines = 0
-
-    def trace(*_):
-        nonlocal lines
-        lines += 1
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
+    counts = []
+    with counted_lines(counts):
         await work
-    finally:
-        sys.settrace(before)
-    return lines
+    return counts[0]
 
 
 async def until_in_flight(server, calls):
@@ -89,12 +70,10 @@ async def crowd(queue, size):
             client.send()
             client.h2.streams.clear()  # h2 would count its streams for each new stream
 
-    handler = Handler(block if "thread" in queue else flood, UNARY, bytes, bytes)
-    service = SimpleNamespace(__mapping__=lambda: {"/laws.Probe/UNARY_UNARY": handler})
+    service = Service(block if "thread" in queue else flood, message=bytes, path="/laws.Probe/UNARY_UNARY")
     http2 = Http2Config(settings_timeout=3600)  # the client acknowledges nothing
     config = ServerConfig(max_concurrent_streams=size + 1, max_queue_time=None, http2=http2, **QUEUES[queue])
-    async with Server([service], config=config) as server:
-        await server.start("127.0.0.1", 0)
+    async with listening(Server([service], config=config)) as server:
         try:
             with closing(PacedNative(server.port, "native")) as client:
                 send(1)

@@ -8,6 +8,7 @@ import pytest
 
 from orbit_lite import InvocationFailed, OrbitClient, OrbitError, OrbitNode, actor, workflow
 from orbit_lite.errors import CommitRefused
+from tests.helpers.waiting import until
 
 NAME = b"caf\xe9.csv".decode("utf-8", "surrogateescape")
 
@@ -121,8 +122,7 @@ async def test_only_its_own_call_fails(node, is_remote):
 async def test_a_scheduled_call_saves_such_an_error(node, way):
     importer = node.actor(Importer, "shop")
     await importer.schedule(way)
-    while not (problem := await importer.problem()):  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    problem = await until(importer.problem, every=0.01)
     assert r"caf\udce9.csv" in problem
 
 

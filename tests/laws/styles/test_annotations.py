@@ -2,15 +2,15 @@
 
 import asyncio
 import re
-import subprocess
-import sys
 from decimal import Decimal
 
 import pytest
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc import Server
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.loopback import connected_to
+from tests.helpers.programs import run_python
 from tests.laws.styles.styles import STYLES, restyled
 
 pytestmark = [pytest.mark.pypy, pytest.mark.parametrize("style", STYLES)]
@@ -222,12 +222,10 @@ async def test_a_guard_and_a_handler_in_a_thread_need_no_names_at_run_time(load,
     from orbit_lite.rpc import RpcError
     from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 
-    async with Server([load(style, styled_service=SERVICE).Health()]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            assert (await HealthStub(channel).check(HealthCheckRequest(), metadata={"token": "1"})).status == 1
-            with pytest.raises(RpcError, match=r"PERMISSION_DENIED|UNAUTHENTICATED"):
-                await HealthStub(channel).check(HealthCheckRequest())
+    async with connected_to(Server([load(style, styled_service=SERVICE).Health()])) as channel:
+        assert (await HealthStub(channel).check(HealthCheckRequest(), metadata={"token": "1"})).status == 1
+        with pytest.raises(RpcError, match=r"PERMISSION_DENIED|UNAUTHENTICATED"):
+            await HealthStub(channel).check(HealthCheckRequest())
 
 
 SIMULATED = """
@@ -254,5 +252,5 @@ async def test_echo(cluster: SimulatedCluster, tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_simulated_test_needs_no_names_at_run_time(style, tmp_path):
     (tmp_path / "test_styled.py").write_text(restyled(SIMULATED, style), encoding="utf-8")
-    done = subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, capture_output=True, text=True)
+    done = run_python("-m", "pytest", "-q", status=None, cwd=tmp_path)
     assert "1 passed" in done.stdout, done.stdout

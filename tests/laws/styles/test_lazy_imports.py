@@ -1,7 +1,6 @@
 """Lazy imports change nothing: not what a node or Django finds, and not how the library and generated code work."""
 
 import os
-import subprocess
 import sys
 
 import pytest
@@ -10,6 +9,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node.setup import load_actors
 from tests import needs
+from tests.helpers.programs import run_python
 from tests.laws.styles.styles import restyled
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 15), reason="this Python has no lazy imports")
@@ -31,8 +31,7 @@ async def mail() -> None: ...
 
 def run(folder, *arguments, mode="all"):
     variables = os.environ | {"PYTHON_LAZY_IMPORTS": mode}
-    done = subprocess.run([sys.executable, *arguments], cwd=folder, env=variables, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    done = run_python(*arguments, cwd=folder, env=variables)
     return done.stdout.strip()
 
 
@@ -63,13 +62,8 @@ def test_a_package_that_is_not_installed_is_skipped_and_other_libraries_stay_unl
 def test_a_lazy_import_that_fails_stops_the_start(failure, tmp_path):
     (tmp_path / "shop.py").write_text(f"lazy from broken import Order\n{STOCK}", encoding="utf-8")
     (tmp_path / "broken.py").write_text(failure, encoding="utf-8")
-    done = subprocess.run(
-        [sys.executable, "-m", "orbit_lite", "serve", "--dev-mode", "--actors", "shop", "--grpc-port", "0"],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
+    arguments = ["-m", "orbit_lite", "serve", "--dev-mode", "--actors", "shop", "--grpc-port", "0"]
+    done = run_python(*arguments, status=None, cwd=tmp_path, timeout=120)
     assert done.returncode != 0
     assert "broken.py, line 1" in " ".join(done.stderr.split())
 

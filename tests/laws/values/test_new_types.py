@@ -16,6 +16,7 @@ from orbit_lite.actors.workflows import describing
 from orbit_lite.codec.well_known import Struct
 from orbit_lite.errors import CommitRefused, IdempotencyKeyReused
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.helpers.loopback import connected_to
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 15), reason="this Python has no frozendict")
 frozendict = getattr(builtins, "frozendict", dict)
@@ -221,7 +222,7 @@ def test_a_message_takes_it_as_a_map_and_as_json():
 
 
 async def test_it_is_the_metadata_of_a_channel_and_of_a_call():
-    from orbit_lite.rpc import Channel, Server, current_call
+    from orbit_lite.rpc import Server, current_call
     from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 
     seen = []
@@ -231,8 +232,6 @@ async def test_it_is_the_metadata_of_a_channel_and_of_a_call():
             seen.extend(current_call().metadata[name] for name in ("tenant", "user"))
             return HealthCheckResponse()
 
-    async with Server([Health()]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port, metadata=frozendict(tenant="a")) as channel:
-            await HealthStub(channel).check(HealthCheckRequest(), metadata=frozendict(user="b"))
+    async with connected_to(Server([Health()]), metadata=frozendict(tenant="a")) as channel:
+        await HealthStub(channel).check(HealthCheckRequest(), metadata=frozendict(user="b"))
     assert seen == ["a", "b"]

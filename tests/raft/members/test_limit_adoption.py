@@ -10,8 +10,9 @@ from orbit_lite import NodeId, OrbitError, RaftConfig, RaftConsensus
 from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing import virtual_time
+from tests.helpers.machines import EchoingLedger
 from tests.helpers.raft import on_a_socket
-from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, Journal, until
+from tests.laws.members.deployment import NO_ELECTIONS, PATIENCE, until
 from tests.raft.members.sessions import APPLIED, write_with_a_forgotten_client
 
 pytestmark = pytest.mark.pypy
@@ -58,7 +59,7 @@ class Member(AsyncExitStack):
 
     async def start(self, setting, founders=(), knows=(A, B, C), **server):
         await self.aclose()
-        self.journal = Journal()
+        self.journal = EchoingLedger()
         config = replace(NO_ELECTIONS, max_sessions=setting, snapshot_trailing_entries=0, snapshot_chunk_bytes=16)
         machines = {"log": self.journal}
         self.node = RaftConsensus(self.name, founders, config, store=self.store, machines=machines, join=not founders)
@@ -69,9 +70,9 @@ class Member(AsyncExitStack):
         await self.node.add_node(member.name, self.addresses[member.name], timeout=PATIENCE)
 
     async def check(self):
-        await until(lambda: len(self.journal.entries) >= len(APPLIED))
+        await until(lambda: len(self.journal.lines) >= len(APPLIED))
         await self.node.read(timeout=PATIENCE)
-        assert self.journal.entries == APPLIED
+        assert self.journal.lines == APPLIED
         assert self.store.limits == {LIMIT}
 
 
@@ -211,8 +212,8 @@ class Bus:
 
 async def join_by_bus(seconds):
     """Let a member join through transports whose calls time out after `seconds`, and return the member's store."""
-    leader = RaftConsensus(A, [A], RaftConfig(max_sessions=LIMIT), store=Store(A), machines={"log": Journal()})
-    joiner = RaftConsensus(B, [], store=Store(B), machines={"log": Journal()}, join=True)
+    leader = RaftConsensus(A, [A], RaftConfig(max_sessions=LIMIT), store=Store(A), machines={"log": EchoingLedger()})
+    joiner = RaftConsensus(B, [], store=Store(B), machines={"log": EchoingLedger()}, join=True)
     inboxes = {A: asyncio.Queue(), B: asyncio.Queue()}
     async with AsyncExitStack() as stack:
         for node in (leader, joiner):

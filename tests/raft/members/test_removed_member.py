@@ -9,8 +9,9 @@ from orbit_lite.errors import Executed
 from orbit_lite.raft import NotLeader, ProposalLost, RaftConfig
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import virtual_time
-from tests.helpers.waiting import seconds_for
-from tests.laws.members.deployment import Journal, deployed
+from tests.helpers.machines import EchoingLedger
+from tests.helpers.waiting import seconds_for, until
+from tests.laws.members.deployment import deployed
 from tests.raft.departing import cluster
 
 
@@ -58,7 +59,7 @@ async def test_writes_and_reads_end_with_the_removal(who, delay):
 
         assert await seconds_for(asyncio.gather(*tasks)) < 4 * delay + 0.1
         await other.propose("log", b"last")
-        check_outcomes(outcomes, other._machines._machines["log"].entries)
+        check_outcomes(outcomes, other._machines._machines["log"].lines)
         assert any(isinstance(outcome, ProposalLost) for outcome in outcomes.values())
         assert removed.pending_proposals == 0
 
@@ -86,7 +87,7 @@ async def test_writes_end_with_the_removal_over_grpc(who, reserve_port):
         await asyncio.wait_for(asyncio.gather(*writers), 30)
         if who:
             await deployment.write(other)
-            check_outcomes(outcomes, other.journal.entries)
+            check_outcomes(outcomes, other.journal.lines)
         assert sum(isinstance(outcome, OrbitError) for outcome in outcomes.values()) == 20
 
 
@@ -100,15 +101,14 @@ async def test_a_replacement_that_replays_the_removal_of_its_name_loses_no_write
         await leader.remove_node(old.node_id)
         for _ in range(20):
             await leader.propose("log", b"after")
-        journal = Journal()
+        journal = EchoingLedger()
         new = RaftConsensus(
             NodeId(old.node_id.key), [], config, store=MemoryLogStore(), machines={"log": journal}, join=True
         )
         await network.start(new)
         await leader.add_node(new.node_id, learner=True)
-        while not journal.entries:  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
-        assert b"after" not in journal.entries
+        await until(lambda: journal.lines)
+        assert b"after" not in journal.lines
 
         assert await new.propose("log", b"new") == b"new"
 

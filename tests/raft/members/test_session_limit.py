@@ -11,7 +11,7 @@ from orbit_lite.raft.members.session_limit import saved_limit
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
 from orbit_lite.testing.clock import virtual_time
 from orbit_lite.testing.network import MemoryNetwork
-from tests.laws.members.deployment import Journal
+from tests.helpers.machines import EchoingLedger
 from tests.raft.members.sessions import APPLIED, write_with_a_forgotten_client
 
 A, B, C = NAMES = [NodeId(name) for name in "abc"]
@@ -20,14 +20,14 @@ A, B, C = NAMES = [NodeId(name) for name in "abc"]
 @asynccontextmanager
 async def alone(folder, max_sessions, **options):
     """Yield a lone member, and the commands that it has applied."""
-    journal = Journal()
+    journal = EchoingLedger()
     with SqliteLogStore.open(folder) as store:
         config = RaftConfig(max_sessions=max_sessions)
         node = RaftConsensus(A, [A], config, store=store, machines={"log": journal}, **options)
         async with GrpcRaftTransport(A, {}) as transport, node:
             await node.start(transport)
             await node.read()
-            yield node, journal.entries
+            yield node, journal.lines
 
 
 @pytest.mark.parametrize("setting", [1, 2, 3])
@@ -67,7 +67,7 @@ async def test_a_backup_without_entries_after_its_snapshot_is_restored_with_the_
 @virtual_time
 async def test_a_member_that_restarts_with_another_setting_keeps_the_state_of_its_peers(setting, has_snapshot):
     async def start(name, max_sessions):
-        journals[name] = Journal()
+        journals[name] = EchoingLedger()
         config = RaftConfig(max_sessions=max_sessions)
         await network.start(RaftConsensus(name, NAMES, config, store=stores[name], machines={"log": journals[name]}))
 
@@ -84,7 +84,7 @@ async def test_a_member_that_restarts_with_another_setting_keeps_the_state_of_it
 
     for node in list(network.nodes.values()):
         await node.read()
-    assert [journal.entries for journal in journals.values()] == [APPLIED] * 3
+    assert [journal.lines for journal in journals.values()] == [APPLIED] * 3
     await asyncio.gather(*map(network.stop, list(network.nodes.values())))
 
 

@@ -13,6 +13,7 @@ from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality, Handler
 
 from orbit_lite.rpc import NotFound, Server, ServerConfig, current_call
+from tests.helpers.loopback import listening
 
 PATIENCE = 20.0  # seconds that a test waits for what must happen; never reached
 
@@ -129,8 +130,7 @@ def port(echo: Echo) -> Iterator[int]:
     stops: list[Callable[[], object]] = []
 
     async def main() -> None:
-        async with Server([echo], config=ServerConfig(cancel_grace=1.0)) as server:
-            await server.start("127.0.0.1", 0)
+        async with listening(Server([echo], config=ServerConfig(cancel_grace=1.0))) as server:
             assert server.port is not None
             loop, stop = asyncio.get_running_loop(), asyncio.Event()
             ports.append(server.port)

@@ -1,8 +1,11 @@
 """A service that fails at first, and the settings that retry its calls."""
 
+from contextlib import AsyncExitStack
+
 import pytest
 
 from orbit_lite.rpc import RetryConfig, Server, TransportConfig, Unavailable
+from tests.helpers.loopback import listening
 from tests.rpc.client.blocking_echo import Echo
 
 QUICK = TransportConfig(retry_backoff_initial=0.001)
@@ -38,13 +41,11 @@ class Flaky(Echo):
 
 @pytest.fixture
 async def serve():
-    servers = []
+    """Start a server for a service, and return its address."""
+    async with AsyncExitStack() as stack:
 
-    async def start(service):
-        servers.append(Server([service]))
-        await servers[-1].start("127.0.0.1", 0)
-        return f"127.0.0.1:{servers[-1].port}"
+        async def start(service, **options):
+            server = await stack.enter_async_context(listening(Server([service], **options)))
+            return f"127.0.0.1:{server.port}"
 
-    yield start
-    for server in servers:
-        await server.__aexit__(None, None, None)
+        yield start

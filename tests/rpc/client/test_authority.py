@@ -9,6 +9,7 @@ from betterproto.lib.google.protobuf import StringValue
 from orbit_lite.rpc import BlockingChannel, Cardinality, Channel, Server
 from tests.helpers.echo import PATH, Service
 from tests.helpers.loopback import listening
+from tests.helpers.tls import server_context
 
 
 async def tell_authority(call):
@@ -27,8 +28,7 @@ async def tell_authority(call):
 )
 async def test_requests_name_the_authority_and_tls_verifies_its_host(authority, names, expected):
     issued = authority.issue(dns="shop.test")
-    for_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    for_server.load_cert_chain(issued.certificate, issued.key)
+    for_server = server_context(issued)
     for_client = ssl.create_default_context(cafile=issued.roots)
 
     def call(port):
@@ -41,8 +41,7 @@ async def test_requests_name_the_authority_and_tls_verifies_its_host(authority, 
 
 async def test_a_channel_from_a_url_takes_an_authority(authority):
     issued = authority.issue(dns="shop.test")
-    for_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    for_server.load_cert_chain(issued.certificate, issued.key)
+    for_server = server_context(issued)
     options = {"ssl": ssl.create_default_context(cafile=issued.roots), "authority": "shop.test"}
 
     def call_blocking(url):

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -17,6 +16,7 @@ from orbit_lite.rpc import (
     RetryConfig,
     Unavailable,
 )
+from tests.helpers.loopback import closed_port
 from tests.rpc.client.blocking_echo import PATIENCE, EchoStub, words
 from tests.rpc.client.flaky import IDEMPOTENT, QUICK, Flaky, serve, service_config
 
@@ -73,8 +73,7 @@ async def test_a_call_that_may_have_run_is_not_repeated_unless_it_is_idempotent(
 
 async def test_calls_go_to_all_servers_that_are_up(serve):
     services = [Flaky(), Flaky()]
-    with socket.socket() as down:
-        down.bind(("127.0.0.1", 0))
+    with closed_port() as down:
         addresses = [f"127.0.0.1:{down.getsockname()[1]}", *[await serve(service) for service in services]]
         async with BlockingChannel(",".join(addresses), policy="round_robin") as channel:
             for _ in range(6):

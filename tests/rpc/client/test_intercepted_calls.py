@@ -8,12 +8,13 @@ import inspect
 from contextlib import asynccontextmanager
 
 import pytest
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 from orbit_lite._base.fast import FAST
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import ClientCall, ConnectionPool, Deadline, NotFound, Server
 from orbit_lite.rpc.client.calls.stream import ClientStream
+from tests.helpers.echo import Service
 from tests.helpers.loopback import listening
 
 PATH = "/test.Shop/Buy"
@@ -27,13 +28,11 @@ class Reply:
         return data[:10]
 
 
-class Shop:
+class Shop(Service):
     def __init__(self):
+        super().__init__(self.buy, message=bytes, path=PATH)
         self.has_begun = asyncio.Event()
         self.may_end = asyncio.Event()
-
-    def __mapping__(self):
-        return {PATH: Handler(self.buy, Cardinality.UNARY_UNARY, bytes, bytes)}
 
     async def buy(self, call):
         request = await call.recv_message()

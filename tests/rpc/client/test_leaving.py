@@ -4,19 +4,21 @@ import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 from orbit_lite import rpc
 from orbit_lite.testing.clock import virtual_time
+from tests.helpers.echo import Service
 from tests.rpc.virtual import route_to
 
 PATH = "/test.Table/Load"
 
 
-class Table:
+class Table(Service):
     """Acknowledges each row, and stores the rows some seconds after the last."""
 
     def __init__(self, seconds=1, last_replies=()):
+        super().__init__(self.load, Cardinality.STREAM_STREAM, message=bytes, path=PATH)
         self.stored = []
         self._seconds = seconds
         self._last_replies = last_replies
@@ -32,9 +34,6 @@ class Table:
         if b"bad" in rows:
             raise rpc.NotFound("no such table")
         self.stored += rows
-
-    def __mapping__(self):
-        return {PATH: Handler(self.load, Cardinality.STREAM_STREAM, bytes, bytes)}
 
 
 @pytest.fixture(params=["channel", "listeners", "pool", "balanced"])

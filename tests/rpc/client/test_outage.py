@@ -1,7 +1,6 @@
 """Only the oldest waiting call looks for the end of an outage. No other call is left behind."""
 
 import asyncio
-import socket
 
 import pytest
 
@@ -9,6 +8,7 @@ from orbit_lite import rpc
 from orbit_lite.errors import ConnectError
 from orbit_lite.testing.clock import virtual_time
 from tests.helpers.echo import PATH, Service
+from tests.helpers.loopback import closed_port
 from tests.rpc.virtual import route_to
 
 FOR_READY = {"methodConfig": [{"name": [{}], "waitForReady": True}]}
@@ -87,8 +87,7 @@ def test_a_call_does_not_wait_behind_the_call_of_a_resting_loop():
             await server.start(sock=reserved)
             return await call
 
-    with socket.socket() as reserved, asyncio.Runner() as resting:
-        reserved.bind(("127.0.0.1", 0))
+    with closed_port() as reserved, asyncio.Runner() as resting:
         channel = rpc.Channel(*reserved.getsockname(), wait_for_ready=True)
         left_behind = resting.run(begin())
         assert asyncio.run(finish()) == b"x"

@@ -5,7 +5,7 @@ import random
 import socket
 
 import pytest
-from grpclib.const import Cardinality, Handler
+from grpclib.const import Cardinality
 
 import orbit_lite.grpcio as grpc
 from orbit_lite.errors import Executed
@@ -17,7 +17,6 @@ from orbit_lite.rpc import (
     Endpoint,
     ResourceExhausted,
     RetryConfig,
-    Server,
     ServerConfig,
     Unavailable,
 )
@@ -27,21 +26,22 @@ from orbit_lite.rpc.client.balance.rules import Hedging
 from orbit_lite.rpc.client.retry import RetryBudget
 from orbit_lite.rpc.link.sockets import peer_of
 from orbit_lite.rpc.wire.metadata import NOTHING
-from tests.helpers.echo import exchange
+from tests.helpers.echo import Service, exchange
+from tests.rpc.client.flaky import serve
+
+__all__ = ["serve"]  # fixtures
 
 PATH = "/test.Shop/Buy"
 PATIENCE = 20.0
 
 
-class Shop:
+class Shop(Service):
     """Runs one script for each call, in the order of their arrival. The last script also serves all later calls."""
 
     def __init__(self, *scripts):
+        super().__init__(self.buy, message=bytes, path=PATH)
         self.scripts = scripts
         self.calls = []
-
-    def __mapping__(self):
-        return {PATH: Handler(self.buy, Cardinality.UNARY_UNARY, bytes, bytes)}
 
     async def buy(self, call):
         script = self.scripts[min(len(self.calls), len(self.scripts) - 1)]
@@ -52,20 +52,6 @@ class Shop:
 
 async def answer(call):
     await call.send_message(b"bought")
-
-
-@pytest.fixture
-async def serve():
-    servers = []
-
-    async def start(shop, **options):
-        servers.append(Server([shop], **options))
-        await servers[-1].start("127.0.0.1", 0)
-        return f"127.0.0.1:{servers[-1].port}"
-
-    yield start
-    for server in servers:
-        await server.__aexit__(None, None, None)
 
 
 async def by_stub(channel, request=b"", **options):

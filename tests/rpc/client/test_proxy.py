@@ -4,12 +4,10 @@ import asyncio
 import os
 import shutil
 import socket
-import ssl
 import subprocess
 import time
 import traceback
 from contextlib import asynccontextmanager, closing, suppress
-from pathlib import Path
 
 import pytest
 
@@ -29,9 +27,9 @@ from orbit_lite.rpc.client.proxy import proxy_of
 from orbit_lite.rpc.tls import client_context
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
 from tests.helpers.loopback import listening
+from tests.helpers.tls import PEM, server_context
 from tests.rpc.web.hosting import hosted
 
-PEM = str(Path(__file__).parents[1] / "localhost.pem")
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
 
@@ -101,8 +99,7 @@ async def scripted(answer, port=None):
 
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_a_call_goes_through_a_real_proxy_with_a_password(tinyproxy, has_tls):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(PEM)
+    context = server_context()
     async with listening(Server([Health()]), ssl=context if has_tls else None) as server:
         proxy = f"http://ann:s%65same@localhost:{tinyproxy}/"
         async with Channel("localhost", server.port, ssl=has_tls and client_context(PEM), proxy=proxy) as channel:
@@ -112,8 +109,7 @@ async def test_a_call_goes_through_a_real_proxy_with_a_password(tinyproxy, has_t
 
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_calls_by_grpc_web_go_through_the_proxy_too(tinyproxy, has_tls):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(PEM)
+    context = server_context()
     proxy = f"http://ann:sesame@127.0.0.1:{tinyproxy}"
     async with (
         hosted(AsgiServer([Health()]), ssl=context if has_tls else None) as host,

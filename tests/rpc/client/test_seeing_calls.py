@@ -5,7 +5,6 @@
 import asyncio
 import inspect
 import logging
-import socket
 from contextlib import asynccontextmanager
 
 import pytest
@@ -25,6 +24,7 @@ from orbit_lite.rpc import (
     TransportConfig,
     current_call,
 )
+from tests.helpers.loopback import closed_port
 from tests.rpc.client.blocking_echo import PATIENCE, EchoStub
 from tests.rpc.client.flaky import IDEMPOTENT, QUICK, Flaky, serve, service_config  # noqa: F401
 
@@ -139,8 +139,7 @@ async def test_each_attempt_has_a_line(serve, lines, name, kind):
 @pytest.mark.parametrize("kind", ["say", "count", "join"])
 @pytest.mark.parametrize("name", ["channel", "pool", "balanced"])
 async def test_a_call_that_finds_no_server_has_a_line(lines, name, kind):
-    with socket.socket() as down:
-        down.bind(("127.0.0.1", 0))
+    with closed_port() as down:
         async with opened(name, f"127.0.0.1:{down.getsockname()[1]}", TransportConfig(retry_attempts=0)) as channel:
             with pytest.raises(ConnectError):
                 await ask(channel, kind)

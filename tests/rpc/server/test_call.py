@@ -33,7 +33,7 @@ from orbit_lite.rpc.link.burst import BURST
 from orbit_lite.telemetry.metrics import BATCH
 from tests import needs
 from tests.helpers.echo import PATH, Serve, echo_once
-from tests.helpers.waiting import until
+from tests.helpers.waiting import settle, until
 from tests.rpc.web.hosting import both_carriers
 
 pytestmark = pytest.mark.quick
@@ -379,8 +379,7 @@ async def test_a_slow_reader_stops_a_handler_that_sends_small_messages(serve: Se
         before = -1
         while made != before:
             before = made
-            for _ in range(2000):
-                await asyncio.sleep(0)
+            await settle(2000)
         assert 10_000 < made < 50_000
         await call.cancel()
 

@@ -1,13 +1,12 @@
 """A forked child that does not serve holds neither a server's ports nor its connections. One that serves has them."""
 
-import subprocess
-import sys
 from textwrap import dedent
 
 import pytest
 
 from orbit_lite._base.system.sockets import BALANCES_PORTS
 from tests import needs
+from tests.helpers.programs import run_python
 
 pytestmark = [pytest.mark.slow, needs.fork]
 
@@ -46,9 +45,8 @@ async def stop(server):
 def run(tmp_path):
     def run(program):
         (tmp_path / "program.py").write_text(HELPERS + dedent(program))
-        command = [sys.executable, "-Wignore::DeprecationWarning", "program.py"]
-        ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=55)
-        assert (ended.returncode, ended.stderr) == (0, "")
+        ended = run_python("-Wignore::DeprecationWarning", "program.py", cwd=tmp_path, timeout=55)
+        assert ended.stderr == ""
         return ended.stdout.splitlines()
 
     return run

@@ -12,6 +12,7 @@ import pytest
 
 from orbit_lite.rpc.server.http1 import CONNECTION
 from orbit_lite.rpc.server.http1.port import HttpPort
+from tests.helpers.tls import server_context
 
 PATIENCE = 20
 
@@ -59,8 +60,7 @@ async def test_a_connection_that_was_reset_is_freed():
 async def test_the_last_response_over_tls_waits_for_its_reader_until_max_idle(authority, monkeypatch, then):
     monkeypatch.setattr(asyncio.constants, "SSL_SHUTDOWN_TIMEOUT", 0.01)  # instead of 30 s
     own = authority.issue()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(own.certificate, own.key)
+    context = server_context(own)
     size = 16_000_000
     async with serving(bytes(size), ssl=context, max_idle=2 if then == "stalls" else 300) as (port, connections):
         client = HTTPSConnection("localhost", port, context=ssl.create_default_context(cafile=authority.roots))

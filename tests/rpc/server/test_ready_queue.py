@@ -18,9 +18,10 @@ from hyperframe.frame import DataFrame, PingFrame
 from orbit_lite import OrbitError, rpc
 from orbit_lite.errors import Executed, LoadShed
 from orbit_lite.http2 import Http2Config
-from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security import ClusterCredentials
 from tests import needs
 from tests.helpers.idle_time import idle_time
+from tests.helpers.mutual_tls import files
 from tests.helpers.waiting import seconds_for, until
 
 pytestmark = [
@@ -159,8 +160,7 @@ async def shop(block_loop):
 def _either_transport(request, shop):
     if request.param == "tls":
         issued = request.getfixturevalue("authority").issue(dns=HOST)
-        files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
-        shop.ssl = ClusterCredentials(files, "shop")
+        shop.ssl = ClusterCredentials(files(issued), "shop")
 
 
 # ---------------------------------------------------------------- who waits

@@ -3,8 +3,6 @@
 import asyncio
 import gc
 import itertools
-import subprocess
-import sys
 import threading
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -40,8 +38,10 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.link.budget import CALL_BYTES
 from orbit_lite.rpc.server.threads import pool
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
+from tests.helpers.echo import Service
 from tests.helpers.loopback import listening
-from tests.helpers.waiting import until
+from tests.helpers.programs import run_python
+from tests.helpers.waiting import settle, until
 
 pytestmark = [pytest.mark.pypy, pytest.mark.repeated(by="variants")]
 
@@ -52,7 +52,7 @@ PATIENCE = 60
 
 def service(function, kind=UNARY):
     """Return a service that maps a path directly to its method, as grpclib's plugin does."""
-    return SimpleNamespace(__mapping__=lambda: {PATH: Handler(in_thread(function), kind, bytes, bytes)})
+    return Service(in_thread(function), kind, message=bytes, path=PATH)
 
 
 @asynccontextmanager
@@ -184,8 +184,7 @@ async def test_a_cancel_scope_of_anyio_waits_for_the_thread_without_keeping_the_
     async with serving(service(blocker.handle), interceptors=[blocker.intercept, limit]) as (_, channel):
         asking = await blocker.begin(channel)
         scope.cancel()
-        for _ in range(100):
-            await asyncio.sleep(0)
+        await settle(100)
         cancellations = blocker.task.cancelling()
         blocker.release.set()
         with pytest.raises(DeadlineExceeded, match="too slow"):
@@ -211,8 +210,7 @@ async def test_middleware_that_cancels_by_anyio_exits_after_the_thread(blocker):
         asking = asyncio.create_task(client.post(f"http://localhost{PATH}", content=b"block"))
         await until(lambda: blocker.steps)
         cancelling.cancel()
-        for _ in range(100):
-            await asyncio.sleep(0)
+        await settle(100)
         blocker.release.set()
         with pytest.raises(TimeoutError):
             await asking
@@ -402,7 +400,7 @@ async def test_an_async_handlers_wait_for_a_thread_holds_back_no_request_that_ne
         await stream.send_message(b"done")
 
     path, size = "/test.Service/Mixed", 1_000_000
-    mixed = SimpleNamespace(__mapping__=lambda: {path: Handler(handler, UNARY, bytes, bytes)})
+    mixed = Service(handler, UNARY, message=bytes, path=path)
     async with serving(service(blocker.handle), mixed, max_threads=1, max_waiting=8 * size) as (server, channel):
         asking = await blocker.begin(channel)
         waiting = asyncio.gather(*(channel.unary_unary(path, b"\1" * size, bytes) for _ in range(2)))
@@ -430,8 +428,8 @@ async def test_the_large_requests_of_a_crowd_fit_while_one_of_each_client_does(b
 
 async def test_an_upload_that_has_its_thread_passes_the_requests_that_wait_for_it():
     large, path = bytes(1_000_000), "/test.Service/Upload"
-    counting = Handler(in_thread(lambda parts: b"%d" % len(list(parts))), Cardinality.STREAM_UNARY, bytes, bytes)
-    uploads = SimpleNamespace(__mapping__=lambda: {path: counting})
+    counting = in_thread(lambda parts: b"%d" % len(list(parts)))
+    uploads = Service(counting, Cardinality.STREAM_UNARY, message=bytes, path=path)
     async with serving(service(bytes), uploads, max_threads=1, max_waiting=8_000_000) as (
         server,
         channel,
@@ -574,7 +572,7 @@ async def test_a_thread_takes_only_the_requests_that_it_reads_and_keeps_their_or
 
     kind = Cardinality.STREAM_UNARY
     async with (
-        serving(SimpleNamespace(__mapping__=lambda: {PATH: Handler(handler, kind, bytes, bytes)})) as (_, channel),
+        serving(Service(handler, kind, message=bytes, path=PATH)) as (_, channel),
         channel.request(PATH, kind, bytes, bytes) as call,
     ):
         await call.send_all(requests)
@@ -768,8 +766,7 @@ assert asyncio.run(locale()) == default
 @pytest.mark.slow
 def test_a_handler_has_djangos_time_zone_and_language_and_no_stale_connection(tmp_path):
     pytest.importorskip("django")
-    done = subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    run_python("-c", DJANGO, cwd=tmp_path)
 
 
 async def test_a_guard_in_a_thread_can_be_tested_with_a_mock_of_its_call():

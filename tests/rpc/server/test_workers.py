@@ -19,6 +19,7 @@ import pytest
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.rpc import BlockingChannel, Worker, run_workers
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
+from tests.helpers.programs import run_python
 
 PATIENCE = 30.0  # seconds that a test waits for what must happen; never reached
 ROOT = Path(__file__).parents[3]
@@ -422,6 +423,5 @@ assert is_closed.is_set()
 
 @pytest.mark.parametrize("line", [1, 6, 12, 18])
 def test_a_pipe_that_closes_during_its_read_prints_no_traceback(line):
-    command = [sys.executable, "-c", CLOSED_DURING_READ, str(line)]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE, check=False)
-    assert (ended.returncode, ended.stderr) == (0, "")
+    ended = run_python("-c", CLOSED_DURING_READ, str(line), cwd=ROOT, timeout=PATIENCE)
+    assert ended.stderr == ""

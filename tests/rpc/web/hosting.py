@@ -6,6 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.helpers.waiting import settle
+
 #: Runs a test that uses the fixture `serve` over HTTP/2, and over gRPC-Web under uvicorn.
 both_carriers = pytest.mark.parametrize("carrier", ["http2", "web"])
 
@@ -27,8 +29,7 @@ async def hosted(app, *, port=0, ssl=None, **options):
     try:
         yield SimpleNamespace(port=port, url=url, connections=state.connections)
     finally:
-        for _ in range(5):  # asyncio leaks a socket that it is accepting when its listener closes
-            await asyncio.sleep(0)
+        await settle(5)  # asyncio leaks a socket that it is accepting when its listener closes
         listener.close()
         while state.connections or state.tasks:
             for connection in list(state.connections):

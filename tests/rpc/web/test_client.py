@@ -5,7 +5,6 @@ import ssl
 import subprocess
 import sys
 from contextlib import asynccontextmanager, closing, suppress
-from pathlib import Path
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
@@ -31,18 +30,15 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.client.web import connection, http1
 from orbit_lite.rpc.tls import client_context
 from tests import needs
+from tests.helpers.tls import PEM, server_context
 from tests.helpers.waiting import until
 from tests.rpc.web.hosting import hosted
 from tests.rpc.web.service import CALL, LIST, SUM, Shop, ask, frame
 
-PEM = str(Path(__file__).parents[1] / "localhost.pem")
 
-
-def server_context(*protocols):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(PEM)
-    if protocols:
-        context.set_alpn_protocols(protocols)
+def speaking(*protocols):
+    context = server_context()
+    context.set_alpn_protocols(protocols)
     return context
 
 
@@ -243,7 +239,7 @@ async def test_a_forked_child_leaves_the_sockets_to_its_parent(shop, host):
 
 
 async def test_one_tls_context_serves_both_kinds_of_channel():
-    async with AsgiServer([Shop()]) as app, hosted(app, ssl=server_context("h2", "http/1.1")) as host:
+    async with AsgiServer([Shop()]) as app, hosted(app, ssl=speaking("h2", "http/1.1")) as host:
         await app.start("127.0.0.1", 0, ssl=server_context())
         async with ConnectionPool(ssl=client_context(PEM)) as pool:
             assert await ask(pool.channel(host.url)) == await ask(pool.channel(f"https://localhost:{app.port}"))

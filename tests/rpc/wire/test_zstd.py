@@ -1,8 +1,6 @@
 """zstd's frames are unpacked within limits, and Python's module is imported only by a program that uses it."""
 
 import random
-import subprocess
-import sys
 from contextlib import suppress
 
 import pytest
@@ -13,6 +11,7 @@ from orbit_lite.rpc import Internal, ResourceExhausted
 from orbit_lite.rpc.wire.compression import STEP, compress, decompress
 from orbit_lite.rpc.wire.zstd import load
 from tests import needs
+from tests.helpers.programs import run_python
 
 pytestmark = pytest.mark.pypy
 
@@ -125,7 +124,7 @@ asyncio.run(main())
     "lacking", [pytest.param("nothing", marks=needs.zstd), "build", pytest.param("files", marks=needs.zstd)]
 )
 def test_zstd_is_imported_at_its_first_use_and_refused_where_that_fails(lacking):
-    output = subprocess.check_output([sys.executable, "-c", HOST, lacking], text=True)
+    output = run_python("-c", HOST, lacking).stdout
     imported, offered, outcome, *errors = output.splitlines()
     assert (imported, offered) == ("imported: False", f"offered: {lacking != 'build'}")
     if lacking == "nothing":

@@ -23,6 +23,7 @@ from orbit_lite.rpc import Server, ServerApp, ServerConfig
 from orbit_lite.services import GrpcHealthService, HealthClient, RaftAdminClient, ReflectionClient, reflection_services
 from orbit_lite.testing import check_services
 from tests import needs
+from tests.helpers.loopback import connected_to, listening
 from tests.services.app.notebook import READ, TOKEN, WRITE, Lines, Notebook, credentials_of, has_token
 
 NAMES = ["visits-0", "visits-1"]
@@ -135,12 +136,14 @@ async def test_only_an_operator_administers(certified, reserve_port, caller, sta
 
 @pytest.mark.slow
 async def test_a_server_without_the_credentials_serves_neither_raft_nor_administration(certified):
-    async with app_of(certified) as server_app, Server(server_app) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel(server.addresses[0]) as channel:
-            identify = channel.unary_unary("/orbit.lite.RaftPeer/Identify", b"", bytes)
-            assert await status_of(identify) is Status.UNAUTHENTICATED
-            assert await status_of(RaftAdminClient(channel).snapshot()) is Status.PERMISSION_DENIED
+    async with (
+        app_of(certified) as server_app,
+        listening(Server(server_app)) as server,
+        Channel(server.addresses[0]) as channel,
+    ):
+        identify = channel.unary_unary("/orbit.lite.RaftPeer/Identify", b"", bytes)
+        assert await status_of(identify) is Status.UNAUTHENTICATED
+        assert await status_of(RaftAdminClient(channel).snapshot()) is Status.PERMISSION_DENIED
 
 
 async def test_a_member_without_credentials_takes_a_list_and_local_operators(tmp_path, reserve_port):
@@ -297,12 +300,10 @@ async def test_the_http_port_refuses_a_certificate_that_the_member_has_revoked(c
 async def test_a_service_that_is_added_later_has_the_guard(tmp_path):
     async with app_of(tmp_path, credentials=None) as app:
         added = [Shouting(), *reflection_services([])]
-        async with Server(replace(app, services=[*app.services, *added])) as server:
-            await server.start("127.0.0.1", 0)
-            async with Channel("127.0.0.1", server.port) as channel:
-                assert await status_of(channel.unary_unary(SHOUT, b"a", bytes)) is Status.PERMISSION_DENIED
-                assert await status_of(ReflectionClient(channel).list_services()) is Status.PERMISSION_DENIED
-                assert await channel.unary_unary(SHOUT, b"a", bytes, metadata=TOKEN) == b"A"
+        async with connected_to(Server(replace(app, services=[*app.services, *added]))) as channel:
+            assert await status_of(channel.unary_unary(SHOUT, b"a", bytes)) is Status.PERMISSION_DENIED
+            assert await status_of(ReflectionClient(channel).list_services()) is Status.PERMISSION_DENIED
+            assert await channel.unary_unary(SHOUT, b"a", bytes, metadata=TOKEN) == b"A"
 
 
 @pytest.mark.parametrize("is_listed", [False, True])

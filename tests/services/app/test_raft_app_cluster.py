@@ -22,6 +22,7 @@ from orbit_lite.errors import Executed
 from orbit_lite.rpc import BlockingChannel
 from orbit_lite.services import HealthClient, RaftAdminClient
 from tests import needs
+from tests.helpers.programs import run_python
 from tests.services.app.notebook import READ, TOKEN, WRITE, credentials_of
 
 pytestmark = [pytest.mark.pypy, pytest.mark.slow, pytest.mark.timeout(900), needs.signals]
@@ -38,12 +39,11 @@ class Members:
         self._folder = folder
         self._stack = stack
         script = Path(__file__).parents[3] / "scripts/network_wheel.py"
-        wheel = subprocess.check_output([sys.executable, script, folder / "dist"], text=True)
+        wheel = run_python(script, folder / "dist").stdout
         shutil.unpack_archive(wheel.strip(), folder / "wheel", "zip")
         founders = json.dumps({name: self.addresses[name] for name in FOUNDERS})
         self._variables = {**os.environ, "PYTHONPATH": str(folder / "wheel"), "MEMBERS": founders}
-        command = [sys.executable, "-c", "from orbit_lite import OrbitNode"]
-        lacking = subprocess.run(command, cwd=folder, env=self._variables, capture_output=True, text=True)
+        lacking = run_python("-c", "from orbit_lite import OrbitNode", status=None, cwd=folder, env=self._variables)
         assert "needs the full install" in lacking.stderr
 
     def start(self, name, **variables):

@@ -20,6 +20,7 @@ from orbit_lite.storage import MemoryLogStore
 from relay import Relay
 from tests import needs
 from tests.helpers.loopback import listening
+from tests.helpers.tls import server_context
 from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("idle_time"), needs.asyncio_loop]
@@ -56,8 +57,7 @@ class Member:
         self.stack = AsyncExitStack()
         self.for_server = self.for_client = None
         if issued is not None:
-            self.for_server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            self.for_server.load_cert_chain(issued.certificate, issued.key)
+            self.for_server = server_context(issued)
             self.for_client = ssl.create_default_context(cafile=str(issued.roots))
         self.address = relay.address if issued is None else f"https://localhost:{relay.port}"
 

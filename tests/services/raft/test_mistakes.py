@@ -11,8 +11,9 @@ from orbit_lite.raft import ChangeRefused, Configuration, Member, ProposalDroppe
 from orbit_lite.raft.core.configurations import bootstrap_state
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore, export_snapshot, import_snapshot, recover_unsafe
 from orbit_lite.storage.raft_log import create_store
+from tests.helpers.machines import Tally
 from tests.helpers.raft import on_a_socket
-from tests.laws.members.cluster import PATIENCE, Tally, founded_store
+from tests.laws.members.cluster import PATIENCE, founded_store
 from tests.laws.members.deployment import NO_ELECTIONS, deployed, elect, until
 
 pytestmark = pytest.mark.pypy

@@ -18,6 +18,7 @@ from orbit_lite.services import RaftAdminClient, RaftAdminService, raft_services
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit import lite
 from tests.helpers.machines import Book, File, Ledger
+from tests.helpers.mutual_tls import files
 from tests.helpers.raft import FAST_CONFIG
 from tests.laws.members.cluster import founded_store
 
@@ -79,8 +80,7 @@ class Members:
 
     def certify(self, authority, name, identity=None):
         issued = authority.issue((identity or Identity.of_node("shop", name)).uri)
-        files = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
-        self.credentials[name] = ClusterCredentials(files, "shop")
+        self.credentials[name] = ClusterCredentials(files(issued), "shop")
 
 
 @pytest.fixture(params=["orbit-lite", "grpclib"])

@@ -31,7 +31,6 @@ from orbit_lite.model import (
     StringKey,
     TransactionId,
     TransactionMessage,
-    TransactionState,
 )
 from orbit_lite.rpc import (
     ConnectionPool,
@@ -50,8 +49,10 @@ from orbit_proto.orbit.transactions import (
     TransactionMessageResponse,
     TransactionServiceBase,
 )
+from tests.helpers.loopback import closed_port
 from tests.helpers.waiting import until
 from tests.services.transactions.broadcasts import missed, outcome_of
+from tests.services.transactions.participant import Participant
 
 SELF = NodeId("n0")
 CONFIG = TransportConfig(retry_attempts=2, retry_backoff_initial=0.0)
@@ -106,22 +107,6 @@ def failing(*errors: str) -> Answer:
 def in_turn(*answers: object) -> Answer:
     left = list(answers)
     return lambda request: left.pop(0)
-
-
-class Participant:
-    """Records what it is told."""
-
-    def __init__(self, refused: str | None = None) -> None:
-        self.handled: list[tuple[AddressableReference, TransactionMessage, NodeId]] = []
-        self._refused = refused
-
-    async def handle(self, target: AddressableReference, message: TransactionMessage, *, sender: NodeId) -> None:
-        self.handled.append((target, message, sender))
-        if str(target.key) == self._refused:
-            raise InvocationFailed.of("commit", target.addressable_type, "locked")
-
-    async def status(self, transaction_id: str) -> tuple[TransactionState, tuple[AddressableReference, ...]] | None:
-        return None
 
 
 class Directory:
@@ -180,8 +165,7 @@ def host(directory: Directory, serve: Any) -> Host:
 @pytest.fixture
 def dead() -> Iterator[socket.socket]:
     """Return an address that is taken, but where nobody listens."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
+    with closed_port() as held:
         yield held
 
 
@@ -396,8 +380,12 @@ async def test_a_failure_at_one_node_does_not_affect_the_others(
 
 
 async def test_the_service_and_the_sender_agree_on_who_failed(directory: Directory, serve: Any) -> None:
+    async def refuse_one(target: AddressableReference) -> None:
+        if str(target.key) == "a: b":
+            raise InvocationFailed.of("commit", target.addressable_type, "locked")
+
     service = OrbitTransactionService(NodeId("n1"))
-    service.register("Account", Participant(refused="a: b"))
+    service.register("Account", Participant(refuse_one))
     directory.urls[NodeId("n1")] = f"http://127.0.0.1:{(await serve(service)).port}"
     targets = [AddressableReference.of("Account", key) for key in ("a", "a: b", "a: b: c", "a:")]
     targets.append(AddressableReference.of("Nobody", "x"))

@@ -3,18 +3,17 @@
 import importlib.util
 import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-from grpclib.const import Cardinality, Handler
 
 from orbit_lite.errors import OrbitError
-from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc import Server
 from orbit_lite.testing import check_services
 from orbit_proto.grpc.health.v1 import HealthCheckRequest
+from tests.helpers.echo import Service
+from tests.helpers.loopback import connected_to
+from tests.helpers.programs import run_python
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
@@ -33,7 +32,7 @@ def generate(name, folder):
             protoc.write(Path("{name}_proto", path), content)
     """
     checkout = {"PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'gen'}"}
-    subprocess.run([sys.executable, "-c", program], cwd=folder, env=os.environ | checkout, check=True)
+    run_python("-c", program, cwd=folder, env=os.environ | checkout)
 
 
 async def finding_of(services, **options):
@@ -47,17 +46,14 @@ async def finding_of(services, **options):
 async def error_of_pasted(code, service):
     names = {}
     exec(f"async def pasted(channel):\n{code}", names)  # noqa: S102
-    async with Server([service]) as server:
-        await server.start("127.0.0.1", 0)
-        async with Channel("127.0.0.1", server.port) as channel:
-            with pytest.raises(OrbitError) as raised:
-                await names["pasted"](channel)
+    async with connected_to(Server([service])) as channel:
+        with pytest.raises(OrbitError) as raised:
+            await names["pasted"](channel)
     return raised.value
 
 
 def service_of(handler, request_type=HealthCheckRequest):
-    mapping = {"/own.Own/Do": Handler(handler, Cardinality.UNARY_UNARY, request_type, request_type)}
-    return SimpleNamespace(__mapping__=lambda: mapping)
+    return Service(handler, message=request_type, path="/own.Own/Do")
 
 
 TEXTS = {"", "'", "\0", "a" * 300}

@@ -6,7 +6,6 @@ import linecache
 import logging
 import re
 import runpy
-import subprocess
 import sys
 import threading
 import time
@@ -17,6 +16,7 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc import Internal, ServerApp, ServerConfig, Unauthenticated, in_thread
 from orbit_lite.testing import check_services
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckResponse
+from tests.helpers.programs import run_python
 from tests.testing.check.findings import HERE, error_of_pasted, finding_of, generate, service_of
 
 pytestmark = pytest.mark.pypy
@@ -236,5 +236,5 @@ async def test_a_wrong_argument_is_refused_before_any_call(options):
 @pytest.mark.slow
 def test_only_the_network_layer_is_imported():
     program = "import sys; from orbit_lite.testing import check_services; print(*sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    loaded = run_python("-c", program).stdout
     assert not re.findall(r"orbit_lite\.(?:actors|node|cli|testing\.simulation)", loaded)

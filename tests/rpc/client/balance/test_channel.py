@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -47,6 +45,7 @@ from orbit_lite.services import GrpcHealthService, HealthState
 from orbit_lite.services.health import ServingStatus
 from orbit_lite.testing.clock import virtual_time
 from tests import needs
+from tests.helpers.tls import server_context, trusting
 from tests.helpers.tracing import on_each_call
 from tests.helpers.waiting import until
 
@@ -310,11 +309,8 @@ async def test_a_resolver_may_be_a_plain_function_and_give_one_address(start: An
 async def test_tls_verifies_the_dns_name_not_its_address(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     look_up = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: look_up("127.0.0.1", *rest))
-    pem = Path(__file__).parents[2] / "localhost.pem"
-    served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    served.load_cert_chain(pem)
-    port = (await start("a", tls=served)).server.port
-    async with ConnectionPool(ssl=ssl.create_default_context(cafile=pem)) as pool:
+    port = (await start("a", tls=server_context())).server.port
+    async with ConnectionPool(ssl=trusting()) as pool:
         one = await BalancedChannel(f"dns:///localhost:{port}", pool=pool).pick()
         assert await who(one) == "a"
         assert one.endpoint == Endpoint.parse(f"https://127.0.0.1:{port} (localhost)")
