@@ -1,6 +1,6 @@
 """Messages in Zstandard (RFC 8878), by the standard library of Python 3.14 and later.
 
-A channel imports Python's module only when a setting or a peer names zstd. Servers and pools load it at once.
+Python's module is imported only when a setting or a peer names zstd.
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ import sys
 import pytest
 
 from orbit_lite import Channel, OrbitError, OrbitNode, Server
-from orbit_lite.rpc.wire.zstd import HAS_ZSTD
 from orbit_proto.orbit import lite
 from tests._base.runtime import started_parts
 
@@ -61,13 +60,6 @@ def test_a_new_channel_has_what_python_needs_for_host_names(arguments):
     program = f"import sys; from orbit_lite.rpc import Channel; Channel({arguments}); print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert {"concurrent.futures.thread", "encodings.idna"} <= set(loaded)
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not HAS_ZSTD, reason="this Python lacks zstd")
-def test_a_server_has_loaded_the_zstd_that_it_offers():
-    program = "import sys; from orbit_lite.rpc import Server; print(*sys.modules)"
-    assert "compression.zstd" in subprocess.check_output([sys.executable, "-c", program], text=True).split()
 
 
 async def test_an_error_while_accepting_a_connection_is_logged(monkeypatch, caplog):
