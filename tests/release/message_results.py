@@ -1,7 +1,8 @@
 """Print what the codec makes of many messages and JSON values, good and spoiled. It runs on 0.9.0 and on later code.
 
-    message_results.py draw ROUNDS      prints messages from `protos()`
-    message_results.py STYLE            reads those messages, and prints a line for each result
+Its argument is a style of classes. It reads the messages of message_results.txt, and prints a line for each result.
+0.9.0's `protos()` has drawn them. They are kept, since each version of Hypothesis draws others, and later releases
+deliberately treat a few spoiled values in another way.
 
 The current folder has the generated packages `default` and `none`, and betterproto's own module `features`.
 """
@@ -228,26 +229,9 @@ def classes(style):
     return class_of, known_class
 
 
-def draw_messages(rounds):
-    from hypothesis import HealthCheck, given, seed, settings
-
-    from orbit_lite.testing.strategies import protos
-
-    class_of, _ = classes("none")
-    for name in NAMES:
-
-        @seed(rounds)
-        @settings(max_examples=rounds, database=None, deadline=None, suppress_health_check=list(HealthCheck))
-        @given(message=protos(class_of(name)) | protos(class_of(name), unknown_fields=True))
-        def show(name, message):
-            print(f"{name}:{encode(message).hex()}")
-
-        show(name)
-
-
 def main(style):
     class_of, types = classes(style)
-    for number, line in enumerate(sys.stdin):
+    for number, line in enumerate(Path(__file__).with_suffix(".txt").read_text(encoding="ascii").splitlines()):
         name, data = line.split(":")
         if cls := class_of(name):
             report_message(f"{number} {name}", cls, bytes.fromhex(data), types)
@@ -256,7 +240,4 @@ def main(style):
 
 if __name__ == "__main__":
     sys.path.insert(0, "")
-    if sys.argv[1] == "draw":
-        draw_messages(int(sys.argv[2]))
-    else:
-        main(sys.argv[1])
+    main(sys.argv[1])

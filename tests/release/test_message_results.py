@@ -49,9 +49,9 @@ extend Bag { optional string label = 100; optional google.protobuf.Value anythin
 """
 
 
-def run(code, folder, *arguments, given=""):
+def run(code, folder, *arguments):
     command = [sys.executable, "-P", *map(str, arguments)]
-    options = {"cwd": folder, "env": environment(code), "input": given}
+    options = {"cwd": folder, "env": environment(code)}
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, **options).stdout
 
 
@@ -70,16 +70,11 @@ def folder(tmp_path_factory, code_of):
     return folder
 
 
-@pytest.fixture(scope="module")
-def messages(folder, code_of):
-    return run(code_of(RELEASE), folder, PROGRAM, "draw", 20)
-
-
 @pytest.mark.parametrize("style", ["default", "none", "betterproto", "pool"])
-def test_good_and_spoiled_values_give_what_the_release_gave(style, folder, messages, code_of):
-    expected = run(code_of(RELEASE), folder, PROGRAM, style, given=messages)
+def test_good_and_spoiled_values_give_what_the_release_gave(style, folder, code_of):
+    expected = run(code_of(RELEASE), folder, PROGRAM, style)
     for outcome in "to_json gives", "to_json raises EncodeError", "from_json raises JsonError", "== gives False":
         assert expected.count(outcome) > 100
-    found = run(None, folder, PROGRAM, style, given=messages)
+    found = run(None, folder, PROGRAM, style)
     for line, expected_line in zip(found.splitlines(), expected.splitlines(), strict=True):
         assert line == expected_line
