@@ -32,12 +32,14 @@ def _call_both(function, *arguments):
     if way is not None:
         return _function(function, way)(*arguments)
     first = _outcome(function, "shared", arguments if function._name == "encode" else _copied(*arguments))
-    later = _outcome(function, "own", arguments)
+    is_merge = len(arguments) == 5 and arguments[4] is not None
+    later = _outcome(function, "own", _copied(*arguments) if is_merge else arguments)  # a copy has other buffers
     if not isinstance(first, RecursionError) and not isinstance(later, RecursionError):  # parts take more frames
         assert _shape(first) == _shape(later), "a class's first calls differ from its later ones"
-    if isinstance(later, Exception):
-        raise later
-    return later
+    outcome = _outcome(function, "own", arguments) if is_merge else later
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome
 
 
 def _function(function, way):
